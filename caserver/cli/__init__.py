@@ -1,6 +1,8 @@
 """The command line: find the command, run it, and turn errors into messages and exit codes.
 
 Exit codes are Consul's: 0 for success, 1 for failure or misuse, 127 for an unknown first word.
+
+This wing may import all others. A command loads the server or a host's program only when it runs them.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import pkgutil
 import sys
 from collections.abc import Mapping, Sequence
 
-from caserver.net.service_manager import hold_reloads
+from caserver.common.net.service_manager import hold_reloads
 
 # Before the slow imports: configuration tools send a reload right after the start. Every entry point imports this module.
 if sys.argv[1:2] in (["agent"], ["workload"]):

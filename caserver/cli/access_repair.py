@@ -11,8 +11,8 @@ from caserver.cli.api import api_flags
 from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError
 from caserver.cli.output import complain, say
 from caserver.client.client import variable
-from caserver.client.files import replacing
-from caserver.text.text_files import read_text
+from caserver.common.files import replacing
+from caserver.common.text.text_files import read_text
 
 
 def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:

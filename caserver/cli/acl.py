@@ -17,8 +17,8 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import format_flag, say, show
 from caserver.client import UnexpectedResponse
-from caserver.client.files import replacing
-from caserver.text.text_files import Unreadable, read_text
+from caserver.common.files import replacing
+from caserver.common.text.text_files import Unreadable, read_text
 
 _UUID_LENGTH = 36
 # Kind of object -> member with its ID, and path of the list.

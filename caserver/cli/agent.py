@@ -16,11 +16,11 @@ from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import complain, say
+from caserver.common.text.fields import Fault, fault_text, fold
 from caserver.errors import InvalidConfig
-from caserver.text.fields import Fault, fault_text, fold
 
 if TYPE_CHECKING:
-    from caserver.config.agent_config import AgentConfig, ConnectSettings
+    from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 
 SOURCES = (
     Flag(
@@ -131,8 +131,8 @@ def load(
     includes the validity period of the root, which an old cluster still has in its files.
     """
     # Imported here because they load the certificate library, which `version` does not need.
-    from caserver.config.agent_config import AgentConfig  # noqa: PLC0415
-    from caserver.config.listener_tls import check_files  # noqa: PLC0415
+    from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415
+    from caserver.server.config.listener_tls import check_files  # noqa: PLC0415
 
     flags = {
         flag.key: parsed.given[flag.name]
@@ -164,7 +164,7 @@ def load_to_run(parsed: Parsed, environ: Mapping[str, str]) -> AgentConfig:
         # Imported here because they load the Raft engine, which only the agent needs.
         from msgspec import structs  # noqa: PLC0415
 
-        from caserver.raft.storage.data_dir import cluster_of  # noqa: PLC0415
+        from caserver.server.raft.storage.data_dir import cluster_of  # noqa: PLC0415
 
         cluster_id = None if config.data_dir is None else cluster_of(config.data_dir)
         if cluster_id is None:
@@ -176,11 +176,11 @@ def load_to_run(parsed: Parsed, environ: Mapping[str, str]) -> AgentConfig:
 
 def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initialized: bool, check_expiry: bool) -> None:
     """Raise InvalidConfig if ``ca_config`` is wrong or cannot initialize a cluster."""
-    from caserver.environment import SystemClock, SystemEntropy  # noqa: PLC0415 - as in ``load``
+    from caserver.common.environment import SystemClock, SystemEntropy  # noqa: PLC0415 - as in ``load``
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
-    from caserver.providers.builtin.factory import initial_root_faults  # noqa: PLC0415
-    from caserver.providers.registry import config_formats  # noqa: PLC0415
-    from caserver.state.configuration import in_spelling_of, parse_initial  # noqa: PLC0415
+    from caserver.server.providers.builtin.factory import initial_root_faults  # noqa: PLC0415
+    from caserver.server.providers.registry import config_formats  # noqa: PLC0415
+    from caserver.server.state.settings.configuration import in_spelling_of, parse_initial  # noqa: PLC0415
 
     spare_id = cluster_id_from(SystemEntropy().bytes(16))
     formats = config_formats(environ, connect.file_dir)
@@ -221,7 +221,7 @@ def _agent(parsed: Parsed, environ: Mapping[str, str]) -> int:
     with loading():
         config = load_to_run(parsed, environ)
         # Imported here because it loads the Raft engine and the HTTP server.
-        from caserver.agent import daemon  # noqa: PLC0415
+        from caserver.server.daemon import daemon  # noqa: PLC0415
     return daemon.run(config, read=lambda: load_to_run(parsed, environ), restore=Path(file) if file else None)
 
 
@@ -240,8 +240,8 @@ def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     """Check the files of a server or a workload agent, which their keys tell apart; InvalidConfig for faults."""
-    from caserver.config.sources import Keys, gather  # noqa: PLC0415 - as in ``load``
-    from caserver.workload.settings import read_settings  # noqa: PLC0415
+    from caserver.common.settings.sources import Keys, gather  # noqa: PLC0415 - as in ``load``
+    from caserver.host.workload.settings import read_settings  # noqa: PLC0415
 
     try:
         return load(parsed, environ, parsed.arguments, check_expiry=True).warnings
@@ -256,8 +256,8 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
 
 def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
     # Imported here because they load the certificate library.
-    from caserver.environment import SystemEntropy  # noqa: PLC0415
-    from caserver.internode.keyring import generate_secret  # noqa: PLC0415
+    from caserver.common.environment import SystemEntropy  # noqa: PLC0415
+    from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
 
     say(generate_secret(SystemEntropy()))
 

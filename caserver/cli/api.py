@@ -12,8 +12,8 @@ from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError, o
 from caserver.cli.output import complain
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
-from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable, checked_path, read_text
+from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import Unreadable, checked_path, read_text
 
 API_FLAGS: tuple[Flag, ...] = (
     Flag("ca-file", "File with the CA certificates to verify the agent with. Also CONSUL_CACERT."),

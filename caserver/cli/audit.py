@@ -14,7 +14,7 @@ from caserver.cli.output import complain, say
 from caserver.errors import Corrupt
 
 if TYPE_CHECKING:
-    from caserver.audit.verification import Part
+    from caserver.server.audit.verification import Part
 
 _KEY_SHOWN = 16  # characters of a key ID
 _FAULTS_SHOWN = 20  # of one file
@@ -22,7 +22,7 @@ _FAULTS_SHOWN = 20  # of one file
 
 def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
     # Imported here because it loads the certificate library.
-    from caserver.audit.verification import gaps, last_lines  # noqa: PLC0415
+    from caserver.server.audit.verification import gaps, last_lines  # noqa: PLC0415
 
     if not parsed.arguments:
         raise UsageError("no file is given: name the files of one or several servers, rotated ones included")
@@ -56,8 +56,8 @@ def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, bytes]:
     """Return the keys of the audit trail, derived from the cluster secret."""
     # Imported here because they load the certificate library.
-    from caserver.agent.own_secret import known_keyring  # noqa: PLC0415
-    from caserver.config.agent_config import AgentConfig  # noqa: PLC0415
+    from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415
+    from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415
 
     paths = parsed.texts("config-file")
     # Without a file the secret comes from the environment; with -dev nothing else is required.
@@ -72,7 +72,7 @@ def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, bytes]:
 
 
 def _verified(path: Path, keys: Mapping[str, bytes]) -> Part:
-    from caserver.audit.verification import judge  # noqa: PLC0415 - as above
+    from caserver.server.audit.verification import judge  # noqa: PLC0415 - as above
 
     with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as lines:
         return judge(str(path), lines, keys)

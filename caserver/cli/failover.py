@@ -22,7 +22,7 @@ from caserver.client.client import (
     UnexpectedResponse,
     new_idempotency_key,
 )
-from caserver.text.quoting import without_password
+from caserver.common.text.quoting import without_password
 
 NO_LEADER = "No cluster leader"
 _UNKNOWN = "outcome unknown"

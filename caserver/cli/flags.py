@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from caserver.text.quoting import printable
-from caserver.text.text_files import NotAPath, checked_path, content_kind
+from caserver.common.text.quoting import printable
+from caserver.common.text.text_files import NotAPath, checked_path, content_kind
 
 _WIDTH = 74
 _ONLY_FLAGS = "[options]"

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from caserver.cli.flags import Command, Parsed, UsageError
 from caserver.cli.output import say, table
-from caserver.text.fields import nearest
+from caserver.common.text.fields import nearest
 
 WIDTH_MAX = 110  # columns; longer lines are tiring to read
 _INDEX = "README"  # the list of pages, which GitHub shows for the directory, too

@@ -10,7 +10,7 @@ from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError
 from caserver.cli.login import labelled
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, say, table, warn
-from caserver.text.fields import go_duration
+from caserver.common.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
 _LISTING = "Failed to retrieve the list of hosts"
@@ -81,7 +81,7 @@ def _create_join_token(acl: ACL) -> None:
     # Imported here because they load slowly.
     from msgspec.structs import replace  # noqa: PLC0415
 
-    from caserver.client.join_string import is_server, parse_join  # noqa: PLC0415
+    from caserver.common.join_string import is_server, parse_join  # noqa: PLC0415
 
     document, servers = _join_token_request(acl), tuple(acl.parsed.texts("server"))
     if wrong := [each for each in servers if not is_server(each)]:

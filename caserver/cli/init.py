@@ -17,20 +17,20 @@ from caserver.cli.agent import SOURCES, listed, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
 from caserver.cli.output import complain, say, warn_of_even_servers
-from caserver.client.files import replacing
-from caserver.config.acl_settings import token_sha256
-from caserver.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
+from caserver.common.files import replacing
+from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import printable
+from caserver.common.text.text_files import read_text
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.internode.addresses import ServerAddress, add_peer_command
-from caserver.text.fields import Secret
-from caserver.text.quoting import printable
-from caserver.text.text_files import read_text
+from caserver.server.config.acl_settings import token_sha256
+from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
+from caserver.server.internode.addresses import ServerAddress, add_peer_command
 
 if TYPE_CHECKING:
-    from caserver.config.agent_config import AgentConfig
-    from caserver.config.servers import Peer
-    from caserver.internode.keyring import Keyring
-    from caserver.node.snapshots import Verified
+    from caserver.server.config.agent_config import AgentConfig
+    from caserver.server.config.servers import Peer
+    from caserver.server.keys.keyring import Keyring
+    from caserver.server.node.snapshots import Verified
 
 _ENV, _CA, _TOKEN = "admin.env", "https-ca.pem", "management.token"
 _SETTINGS = (
@@ -162,7 +162,7 @@ def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, object]:
 
 def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
     """Return the settings that all servers share; CommandFailed with every fault. ``defaults`` name the secret."""
-    from caserver.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
 
     faults: list[str] = []
     servers = _servers(parsed.arguments, faults)
@@ -237,14 +237,14 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
 
 
 def _keyring(config: AgentConfig) -> Keyring:
-    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - as above
+    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - as above
 
     return Keyring([decode_secret(each.reveal()) for each in config.cluster_secrets])
 
 
 def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     """Return the texts of all files of a new cluster, by their paths in ``out``."""
-    from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
+    from caserver.server.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
 
     files = _folders(config, token=token)
     urls = [f"https://{each}" for each in config.https_servers()]
@@ -347,9 +347,9 @@ def _lost(parsed: Parsed) -> dict[str, object]:
 
 def _verified(data: bytes, keyring: Keyring) -> Verified:
     """Check a backup as the servers will; InvalidArchive."""
-    from caserver.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
-    from caserver.node.snapshots import verify  # noqa: PLC0415
-    from caserver.state.sealed import sealed_key_id  # noqa: PLC0415 - as above
+    from caserver.server.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
+    from caserver.server.node.snapshots import verify  # noqa: PLC0415
+    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - as above
 
     if len(data) > ARCHIVE_MAX:
         raise InvalidArchive(
@@ -369,10 +369,10 @@ def _verified(data: bytes, keyring: Keyring) -> Verified:
 
 def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]:
     """Verify the backup; return its copies by their paths, and a description."""
-    from caserver.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
-    from caserver.node.unpacking import open_snapshot  # noqa: PLC0415
     from caserver.pki.certificates import format_time  # noqa: PLC0415
-    from caserver.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415
+    from caserver.server.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
+    from caserver.server.node.unpacking import open_snapshot  # noqa: PLC0415
+    from caserver.server.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415
 
     path = parsed.text("restore")
     try:
@@ -438,10 +438,10 @@ def _unwritable(out: Path, exc: OSError) -> CommandFailed:
 
 def _for_kubernetes(parsed: Parsed) -> None:
     """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
-    from caserver.environment import SystemEntropy  # noqa: PLC0415
-    from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415
-    from caserver.internode.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
+    from caserver.common.environment import SystemEntropy  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
+    from caserver.server.internode.https_ca import HttpsCA  # noqa: PLC0415
+    from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
 
     if others := [*(f"-{name}" for name in parsed.given if name not in ("out", "kubernetes")), *parsed.arguments]:
         raise UsageError(
@@ -465,9 +465,9 @@ def _for_kubernetes(parsed: Parsed) -> None:
 
 
 def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.environment import SystemEntropy  # noqa: PLC0415
-    from caserver.internode.keyring import generate_secret  # noqa: PLC0415
+    from caserver.common.environment import SystemEntropy  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
+    from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
 
     if parsed.switch("kubernetes"):
         _for_kubernetes(parsed)

@@ -33,15 +33,15 @@ from caserver.cli.places import (
 )
 from caserver.cli.workload import EXEC_FLAGS
 from caserver.client import ClientSettings
-from caserver.config.interfaces import local_interfaces
+from caserver.common.text.quoting import last_argument
+from caserver.common.text.text_files import read_certificates, read_text
 from caserver.errors import Corrupt
-from caserver.internode.addresses import ServerAddress, add_peer_command
-from caserver.text.quoting import last_argument
-from caserver.text.text_files import read_certificates, read_text
+from caserver.server.config.interfaces import local_interfaces
+from caserver.server.internode.addresses import ServerAddress, add_peer_command
 
 if TYPE_CHECKING:
-    from caserver.config.agent_config import AgentConfig
-    from caserver.workload.settings import Settings
+    from caserver.host.workload.settings import Settings
+    from caserver.server.config.agent_config import AgentConfig
 
 _LAYOUT = {"data": DATA, "cluster_secret": SECRET, "audit.log": f"{LOGS}/audit.log", "backups": BACKUPS}
 _PORT_MIN = 1024
@@ -62,7 +62,7 @@ _PLACES = frozenset({"directory", "socket"})
 
 def _backup_in(folder: Path) -> Path | None:
     """Return the backup that ``init -restore`` has put into a folder, unless the folder has other data."""
-    from caserver.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415 - loads the certificate library
 
     file = folder / "data" / FIRST_STATE
     return file if [*file.parent.glob("*")] == [file] else None
@@ -70,7 +70,7 @@ def _backup_in(folder: Path) -> Path | None:
 
 def _plan_backup(machine: Machine, backup: Path) -> None:
     """Plan the copy from which an empty server begins."""
-    from caserver.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
+    from caserver.server.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
 
     if any(machine.at(DATA).glob(MARKER_FILE)):
         complain(f"Warning: ignored {backup}, because {DATA} has data; to restore it, see `caserver help restore`")
@@ -112,8 +112,8 @@ def _settings_files(machine: Machine) -> set[str]:
 
 
 def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, secret: str) -> None:
-    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
-    from caserver.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
+    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
 
     local = {str(each.address) for each in local_interfaces() if not each.address.is_loopback}
     here = [name for name, peer in config.peers.items() if peer.address in local]
@@ -142,7 +142,7 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
 
 def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
     """Refuse to start an empty server beside the backups of a CA, unless it joins, restores or rejoins."""
-    from caserver.raft.storage.data_dir import FIRST_STATE, MARKER_FILE  # noqa: PLC0415 - as above
+    from caserver.server.raft.storage.data_dir import FIRST_STATE, MARKER_FILE  # noqa: PLC0415 - as above
 
     data, joins = settings.data_dir, settings.text("join_existing").lower() in ("true", "1")
     backups = [each for each in (*settings.texts("snapshot.dir"), BACKUPS) if any(machine.at(each).glob("*.snap"))]
@@ -217,8 +217,8 @@ def _quoted(text: str) -> str:
 
 def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_file: str) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
-    from caserver.config.document import parse_hcl  # noqa: PLC0415 - few commands need it
-    from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
+    from caserver.common.settings.document import parse_hcl  # noqa: PLC0415 - few commands need it
+    from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     found = machine.read(WORKLOAD)
     text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{STATE}"\n'
@@ -248,7 +248,7 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
 def install_workload(machine: Machine, parsed: Parsed) -> None:
     """Join, add a service to the workload agent, and start it."""
     from caserver.client.join_file import read_join  # noqa: PLC0415 - as above
-    from caserver.workload.joining import former_host, has_joined, join  # noqa: PLC0415
+    from caserver.host.workload.joining import former_host, has_joined, join  # noqa: PLC0415
 
     if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:
         raise UsageError(f"-{unprintable[0]} has a control character")

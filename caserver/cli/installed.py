@@ -20,7 +20,7 @@ class Installed:
     @classmethod
     def read(cls, machine: Machine, path: str = places.CONFIGS, *, planned: Sequence[str] = ()) -> Installed:
         """Read a file or directory, if it exists, and then the texts of files that are ``planned``."""
-        from caserver.config.sources import Keys, gather  # noqa: PLC0415 - few commands need it
+        from caserver.common.settings.sources import Keys, gather  # noqa: PLC0415 - few commands need it
 
         paths = [str(machine.at(path))] if os.path.lexists(machine.at(path)) else []
         found = gather(paths, flags={}, environ={}, keys=Keys((), (), ()), pieces=planned)

@@ -10,9 +10,9 @@ from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, co
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain
-from caserver.client.files import replacing
-from caserver.text import untrusted_json
-from caserver.text.text_files import Unreadable, read_text
+from caserver.common.files import replacing
+from caserver.common.text import untrusted_json
+from caserver.common.text.text_files import Unreadable, read_text
 
 
 def _required(parsed: Parsed, *names: str) -> list[str]:

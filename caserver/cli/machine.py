@@ -16,8 +16,8 @@ from zlib import crc32
 from caserver.cli.flags import CommandFailed
 from caserver.cli.help import SHIPPED
 from caserver.cli.output import complain, say
-from caserver.client.files import DRAFT, replacing
-from caserver.text.text_files import Unreadable, read_text
+from caserver.common.files import DRAFT, replacing
+from caserver.common.text.text_files import Unreadable, read_text
 
 PROGRAM = "/opt/caserver/bin/caserver"  # in the units of deploy/
 _STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"

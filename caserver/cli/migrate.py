@@ -12,7 +12,7 @@ from caserver.errors import Corrupt
 
 
 def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.legacy.migration import KEPT, migrate  # noqa: PLC0415 - loads the Raft engine
+    from caserver.server.imports.first_release.migration import KEPT, migrate  # noqa: PLC0415 - loads the Raft engine
 
     config, directory = stopped_server(parsed, environ)
     try:

@@ -9,7 +9,7 @@ from typing import Any
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import format_flag, show, table
-from caserver.net.host_port import host_port
+from caserver.common.net.host_port import host_port
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _EXIT_NONE = 2  # Consul's exit code if no member has the wanted status

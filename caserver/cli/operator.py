@@ -12,11 +12,11 @@ from caserver.cli.api import API, api_flags, described
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
-from caserver.client.files import replacing
-from caserver.text.fields import ROOT_ID_SHOWN, go_duration
-from caserver.text.pem import certificates
-from caserver.text.quoting import printable
-from caserver.text.text_files import read_text
+from caserver.common.files import replacing
+from caserver.common.text.fields import ROOT_ID_SHOWN, go_duration
+from caserver.common.text.pem import certificates
+from caserver.common.text.quoting import printable
+from caserver.common.text.text_files import read_text
 
 _FORMAT = format_flag("table", "json")
 # The fields that Consul shows, in its order.

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.flags import Flag, Parsed
-from caserver.text.quoting import printable, printable_lines
+from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
     from email.message import Message

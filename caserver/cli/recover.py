@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
-from caserver.client.files import replacing
+from caserver.common.files import replacing
 from caserver.errors import Corrupt
 
 if TYPE_CHECKING:
-    from caserver.config.acl_settings import ACLSettings
-    from caserver.config.agent_config import AgentConfig
-    from caserver.internode.keyring import Keyring
-    from caserver.raft.ports import Disk
-    from caserver.raft.storage.recovery import Export, Import
+    from caserver.server.config.acl_settings import ACLSettings
+    from caserver.server.config.agent_config import AgentConfig
+    from caserver.server.keys.keyring import Keyring
+    from caserver.server.raft.ports import Disk
+    from caserver.server.raft.storage.recovery import Export, Import
 
 _REMEDY = (
     "set it to the cluster_secret of the old servers (a single server without one has it in the file cluster_secret in "
@@ -41,9 +41,9 @@ WITHOUT_ACLS = Flag(
 
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.raft.storage.journal import JournalFailed  # noqa: PLC0415
-    from caserver.raft.storage.recovery import EXPORT, RecoveryRefused, export  # noqa: PLC0415
-    from caserver.state.machine import CAStateMachine  # noqa: PLC0415
+    from caserver.server.raft.storage.journal import JournalFailed  # noqa: PLC0415
+    from caserver.server.raft.storage.recovery import EXPORT, RecoveryRefused, export  # noqa: PLC0415
+    from caserver.server.state.machine.state_machine import CAStateMachine  # noqa: PLC0415
 
     config, directory = stopped_server(parsed, environ)
     try:
@@ -61,8 +61,8 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.raft.storage.journal import JournalFailed  # noqa: PLC0415
-    from caserver.raft.storage.recovery import RecoveryRefused, choose, install  # noqa: PLC0415
+    from caserver.server.raft.storage.journal import JournalFailed  # noqa: PLC0415
+    from caserver.server.raft.storage.recovery import RecoveryRefused, choose, install  # noqa: PLC0415
 
     if not parsed.texts("config-file"):
         raise UsageError("-config-file is missing: give the new configuration of this server")
@@ -106,7 +106,7 @@ def acl_settings(parsed: Parsed, config: AgentConfig) -> ACLSettings | None:
 @contextmanager
 def opened_disk(directory: Path) -> Iterator[Disk]:
     """Open a data directory; its files stay with its owner."""
-    from caserver.raft.storage.disk import PosixDisk  # noqa: PLC0415
+    from caserver.server.raft.storage.disk import PosixDisk  # noqa: PLC0415
 
     disk = PosixDisk(directory)
     try:
@@ -127,7 +127,7 @@ def _give_to_owner(directory: Path) -> None:
 
 def stored_keyring(config: AgentConfig) -> Keyring:
     """Return the keys of a stopped server; Corrupt if it has none."""
-    from caserver.agent.own_secret import known_keyring  # noqa: PLC0415
+    from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415
 
     keyring = known_keyring(config)
     if keyring is None:
@@ -136,8 +136,8 @@ def stored_keyring(config: AgentConfig) -> Keyring:
 
 
 def _read_exports(parsed: Parsed, config: AgentConfig, keyring: Keyring) -> list[Export]:
-    from caserver.legacy.migration import any_export  # noqa: PLC0415
-    from caserver.raft.storage.recovery import EXPORT, Export  # noqa: PLC0415
+    from caserver.server.imports.first_release.migration import any_export  # noqa: PLC0415
+    from caserver.server.raft.storage.recovery import EXPORT, Export  # noqa: PLC0415
 
     keys, found = keyring.file_keys(EXPORT), []
     for file in parsed.arguments:
@@ -154,9 +154,9 @@ def _read_exports(parsed: Parsed, config: AgentConfig, keyring: Keyring) -> list
 
 def _require_keys(keyring: Keyring, plan: Import) -> None:
     """Raise Corrupt if the configured secrets cannot open the imported state; the server would refuse to start."""
-    from caserver.state.codec import decode_state  # noqa: PLC0415
-    from caserver.state.sealed import sealed_key_id  # noqa: PLC0415
-    from caserver.state.sealing import sealed_values  # noqa: PLC0415
+    from caserver.server.state.machine.codec import decode_state  # noqa: PLC0415
+    from caserver.server.state.machine.sealing import sealed_values  # noqa: PLC0415
+    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415
 
     needed = {sealed_key_id(value) for value in sealed_values(decode_state(plan.chosen.snapshot.state)).values()}
     if missing := sorted(needed - set(keyring.key_ids)):

@@ -22,13 +22,13 @@ from caserver.cli.operator import following, hosts_text, older_roots_text, save_
 from caserver.cli.output import complain, say
 from caserver.cli.waiting import pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
-from caserver.client.files import replacing
-from caserver.text.fields import go_duration
-from caserver.text.quoting import printable
-from caserver.text.text_files import read_text
+from caserver.common.files import replacing
+from caserver.common.text.fields import go_duration
+from caserver.common.text.quoting import printable
+from caserver.common.text.text_files import read_text
 
 if TYPE_CHECKING:
-    from caserver.internode.keyring import Keyring
+    from caserver.server.keys.keyring import Keyring
 
 NEXT, FORMER = "next.secret", "former.secrets"  # in the folder of `init`
 _POLL = 0.2  # seconds
@@ -47,7 +47,7 @@ def after_round(lines: Sequence[str], secret: str, number: int) -> list[str]:
 
 
 def _keyring(lines: Sequence[str], source: object) -> Keyring:
-    from caserver.internode.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
 
     try:
         return Keyring([decode_secret(each) for each in lines])
@@ -75,7 +75,7 @@ def _seconds(parsed: Parsed, default: float) -> float:
 
 
 def _now() -> float:
-    from caserver.environment import SystemClock  # noqa: PLC0415 - loads asyncio
+    from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads asyncio
 
     return SystemClock().monotonic()
 
@@ -84,7 +84,7 @@ def _now() -> float:
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.agent.secret_change import read_history  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.daemon.secret_change import read_history  # noqa: PLC0415 - loads the certificate library
 
     if parsed.text("round") not in ("1", "2", "3"):
         raise UsageError("give -round=1, -round=2 or -round=3")
@@ -183,8 +183,8 @@ class _Change:
 
     def _begin(self) -> None:
         """Check the arguments against the cluster, and make the secret unless an earlier run has."""
-        from caserver.environment import SystemEntropy  # noqa: PLC0415 - loads the certificate library
-        from caserver.internode.keyring import generate_secret  # noqa: PLC0415
+        from caserver.common.environment import SystemEntropy  # noqa: PLC0415 - loads the certificate library
+        from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
 
         if not self._files:
             raise CommandFailed(
@@ -213,7 +213,7 @@ class _Change:
 
     def _note(self, number: int) -> None:
         """Bring the folder to the end of a round, and trust its CAs of HTTPS from now on."""
-        from caserver.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
+        from caserver.server.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
 
         found = {file: read_text(file).split() for file in self._files}
         every = list(dict.fromkeys(line for lines in found.values() for line in lines))

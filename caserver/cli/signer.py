@@ -13,7 +13,7 @@ def _signer(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise UsageError("name the settings with -config-file; see `caserver help pods`")
     with loading():
         # Imported here because they load aiohttp and the certificate library.
-        from caserver.kubernetes import settings, signer  # noqa: PLC0415
+        from caserver.host.signer import settings, signer  # noqa: PLC0415
     return signer.run(settings.read_settings(parsed.texts("config-file"), environ))
 
 

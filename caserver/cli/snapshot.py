@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, options
 from caserver.cli.output import complain, format_flag, say, show, table
-from caserver.client.files import replacing
+from caserver.common.files import replacing
+from caserver.common.text.text_files import NotAPath
 from caserver.errors import InvalidArchive
-from caserver.node.unpacking import open_snapshot
-from caserver.text.text_files import NotAPath
+from caserver.server.node.unpacking import open_snapshot
 
 if TYPE_CHECKING:
-    from caserver.consul_snapshot.records import Records
-    from caserver.node.archive import Meta
-    from caserver.state.model import CARoot
+    from caserver.server.imports.consul.records import Records
+    from caserver.server.node.archive import Meta
+    from caserver.server.state.stored.model import CARoot
 
 _RESTORE_SECONDS = 600.0  # the largest state needs more than the usual minute
 _COLUMN = 11  # width of Consul's first column, without the gap
 
 
 def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.node.archive import read_meta  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.node.archive import read_meta  # noqa: PLC0415 - loads the certificate library
 
     target = _file(parsed)
     try:
@@ -65,8 +65,8 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
-    from caserver.consul_snapshot.records import Records  # noqa: PLC0415 - loads msgspec
-    from caserver.node.archive import read  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.imports.consul.records import Records  # noqa: PLC0415 - loads msgspec
+    from caserver.server.node.archive import read  # noqa: PLC0415 - loads the certificate library
 
     source, records = _file(parsed), Records()
     try:
@@ -89,9 +89,9 @@ def _facts(meta: Meta) -> dict[str, object]:
 
 def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
-    from caserver.node.snapshots import decoded  # noqa: PLC0415
     from caserver.pki.certificates import format_time  # noqa: PLC0415
-    from caserver.state.sealed import sealed_key_id  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.node.snapshots import decoded  # noqa: PLC0415
+    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - loads the certificate library
 
     saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
     if meta.seal:
@@ -115,9 +115,9 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
 
 def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
     """Describe what ``agent -restore`` takes from a snapshot of Consul, and what it leaves out."""
-    from caserver.consul_snapshot.takeover import Takeover  # noqa: PLC0415 - loads the certificate library
     from caserver.pki.certificates import format_time  # noqa: PLC0415
-    from caserver.providers.registry import config_formats  # noqa: PLC0415
+    from caserver.server.imports.consul.takeover import Takeover  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.providers.registry import config_formats  # noqa: PLC0415
 
     saved: dict[str, object] = {
         "Saved": format_time(meta.saved_at) if meta.saved_at else "unknown",

@@ -41,7 +41,7 @@ def _server_farewell(machine: Machine) -> str:
 
 
 def _host_farewell(machine: Machine) -> str:
-    from caserver.workload.joining import host_id  # noqa: PLC0415 - loads the certificate library
+    from caserver.host.workload.joining import host_id  # noqa: PLC0415 - loads the certificate library
 
     try:
         host = host_id(machine.at(places.STATE))
@@ -126,7 +126,7 @@ def _delete(place: Path) -> None:
 
 def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     """CommandFailed if a server that no unit of ours has started uses the data."""
-    from caserver.raft.storage.disk import LOCK_FILE  # noqa: PLC0415 - few commands need the storage
+    from caserver.server.raft.storage.disk import LOCK_FILE  # noqa: PLC0415 - few commands need the storage
 
     try:
         with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:

@@ -13,7 +13,7 @@ from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
 from caserver.client.client import variable
 
 if TYPE_CHECKING:
-    from caserver.workload.settings import Settings
+    from caserver.host.workload.settings import Settings
 
 EXEC_FLAGS = (
     Flag(
@@ -87,7 +87,7 @@ _API = (
 
 def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
     """Read files, flags and environment; InvalidConfig names every fault."""
-    from caserver.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
+    from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     flags = {each.key: parsed.given[each.name] for each in (*_AGENT, *_API) if each.key and each.name in parsed.given}
     flags |= _paths(
@@ -115,7 +115,7 @@ def _paths(parsed: Parsed, flags: Mapping[str, str]) -> dict[str, str]:
 def _workload(parsed: Parsed, environ: Mapping[str, str]) -> int:
     with loading():
         # Imported here because it loads asyncio and the certificate library.
-        from caserver.workload import process  # noqa: PLC0415
+        from caserver.host.workload import process  # noqa: PLC0415
     return process.run(partial(_read, parsed, environ), environ, once=parsed.switch("once"))
 
 

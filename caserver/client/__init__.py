@@ -1,9 +1,12 @@
-"""Client of the public HTTP API, and identities of services; loads neither the Raft engine nor an HTTP server."""
+"""Client of the public HTTP API, and identities of services; loads neither the Raft engine nor an HTTP server.
+
+This wing may import ``pki``, ``common`` and ``errors``. It never imports ``server``, ``host`` or ``cli``.
+"""
 
 from typing import TYPE_CHECKING
 
 from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
 
 if TYPE_CHECKING:
     from caserver.client.identity import Identity

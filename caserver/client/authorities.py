@@ -15,10 +15,10 @@ import msgspec
 
 from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.common.text.pem import certificates
+from caserver.common.text.quoting import without_password
+from caserver.common.text.text_files import Unreadable, read_authorities
 from caserver.pki.ca_list import CAList, fingerprint, is_of_a_cluster
-from caserver.text.pem import certificates
-from caserver.text.quoting import without_password
-from caserver.text.text_files import Unreadable, read_authorities
 
 PATH = "/v1/status/https-ca"
 

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from caserver.client.client import Answer, ClientError
 from caserver.client.model.bundles import Bundles
 from caserver.client.servers import Servers, is_outage
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.bundle_list import PATH, BundleList
 from caserver.pki.certificates import load_certificate
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.jwt_svid import is_usable
 from caserver.pki.keys import encode_pem
-from caserver.text.fields import Secret
 
 _KNOWN_MAX = 1000  # trust domains in one request; the limit of the API
 

@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
-from caserver.net import signs_of_life
-from caserver.net.host_port import host_port
-from caserver.net.unix_socket import PATH_MAX
-from caserver.net.unix_socket import SCHEME as _UNIX
-from caserver.text.fields import Secret
-from caserver.text.quoting import without_password
-from caserver.text.text_files import Unreadable, read_authorities, read_certificates, read_key, read_text
+from caserver.common.net import signs_of_life
+from caserver.common.net.host_port import host_port
+from caserver.common.net.unix_socket import PATH_MAX
+from caserver.common.net.unix_socket import SCHEME as _UNIX
+from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import without_password
+from caserver.common.text.text_files import Unreadable, read_authorities, read_certificates, read_key, read_text
 
 if TYPE_CHECKING:
     from email.message import Message

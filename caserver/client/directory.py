@@ -17,7 +17,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
-from caserver.client.files import read_regular
 from caserver.client.foreign_files import NO_ROOT, foreign_files
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.model.bundles import Bundles, Partner
@@ -26,13 +25,14 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Held, Service, chosen
 from caserver.client.model.trust import Stamp
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.common.files import read_regular
+from caserver.common.text import pem
+from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import Unreadable, as_text
 from caserver.errors import CaserverError
 from caserver.pki import tls
 from caserver.pki.certificates import extension, format_time, load_certificate, named_domains
 from caserver.pki.keys import load_private_key
-from caserver.text import pem
-from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable, as_text
 
 INTERVAL = 0.5  # seconds between two readings
 SIZE_MAX = 512 << 10  # bytes of a file; ``read_regular`` returns more than this of a larger one

@@ -17,7 +17,6 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec import Struct, field
 
-from caserver.backoff import Backoff
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities, Leaf, read_leaf
@@ -41,12 +40,13 @@ from caserver.client.model.step import (
 )
 from caserver.client.reports import Reporter
 from caserver.client.servers import Servers, is_outage
-from caserver.environment import Clock, Entropy, PrivateKey
+from caserver.common.backoff import Backoff
+from caserver.common.environment import Clock, Entropy, PrivateKey
+from caserver.common.text.fields import Secret
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import REPORTER
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.spiffe import ServiceID
-from caserver.text.fields import Secret
 
 BATCH_MAX = 100  # CSRs in one request; the limit of the API
 THREADS = "caserver identities"  # name of the threads

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 from math import ceil
 from typing import Any
 
+from caserver.common.text.quoting import first_few
 from caserver.pki.diagnosis import Check
-from caserver.text.quoting import first_few
 
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one

@@ -16,12 +16,12 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.client.client import ClientError
-from caserver.client.files import DRAFT, replacing
-from caserver.environment import Entropy
+from caserver.common.environment import Entropy
+from caserver.common.files import DRAFT, replacing
+from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import InvalidConfig
 from caserver.pki.keys import load_private_key, pkcs8_pem
-from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable, read_text
 
 _PENDING = ".caserver-pending"
 

@@ -24,7 +24,7 @@ from caserver.client.peers import Peers, whole_id
 from caserver.client.reports import OwnReporter
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state, write_state
-from caserver.environment import Clock, SystemClock
+from caserver.common.environment import Clock, SystemClock
 from caserver.pki import tls
 from caserver.pki.spiffe import NAMESPACE  # noqa: F401 - release 0.2.0 offered this name here
 

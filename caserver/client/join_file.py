@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from caserver.client.client import ClientError
-from caserver.client.join_string import JoinString, parse_join
-from caserver.text.text_files import Unreadable, read_text
+from caserver.common.join_string import JoinString, parse_join
+from caserver.common.text.text_files import Unreadable, read_text
 
 
 def read_join(path: Path) -> JoinString:

@@ -11,11 +11,11 @@ from msgspec import Struct
 
 from caserver.client.model.bundles import Bundles
 from caserver.client.model.trust import Trust
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.pki import diagnosis, keys
 from caserver.pki.certificates import public_key_der, read_all, uri_sans
 from caserver.pki.spiffe import parse_service_uri
-from caserver.text.fields import Secret
 
 
 class Leaf(Struct, frozen=True):

@@ -21,17 +21,17 @@ from typing import Protocol
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.backoff import Backoff
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.host_keys import adopt, plain_key, read_key
 from caserver.client.host_proofs import PATH, Proofs, UnknownHost
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
-from caserver.environment import Clock, Entropy, epoch_seconds
-from caserver.net.signs_of_life import BEAT
+from caserver.common.backoff import Backoff
+from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.net.signs_of_life import BEAT
+from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import Unreadable, read_text
 from caserver.pki.host_proof import make_proof
-from caserver.text.fields import Secret
-from caserver.text.text_files import Unreadable, read_text
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
 _OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer

@@ -7,7 +7,7 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
-from caserver.environment import release
+from caserver.common.environment import release
 
 
 def describe_machine(key_file: Path) -> dict[str, str]:

@@ -9,8 +9,8 @@ import struct
 
 from msgspec import Struct
 
+from caserver.common.text.fields import Secret
 from caserver.pki.tls import certificate_requests, presented_chain, probing_context
-from caserver.text.fields import Secret
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake

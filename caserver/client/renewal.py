@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
-from caserver.backoff import Backoff
 from caserver.client.leaf import Leaf, is_accepted
-from caserver.environment import Entropy
+from caserver.common.backoff import Backoff
+from caserver.common.environment import Entropy
 from caserver.pki.certificates import extension
 from caserver.pki.diagnosis import TrustBundle
 from caserver.pki.dns_names import dns_names

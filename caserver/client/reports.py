@@ -18,7 +18,6 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.backoff import Backoff
 from caserver.client.client import UnexpectedResponse
 from caserver.client.effect import Effect, History, first_of, is_failure
 from caserver.client.model.answer import Shown
@@ -26,6 +25,7 @@ from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.leaves import is_outdated
 from caserver.client.model.step import Memory
 from caserver.client.servers import Servers, is_outage
+from caserver.common.backoff import Backoff
 from caserver.pki.effect_report import (
     DUE_MAX,
     HEADER,

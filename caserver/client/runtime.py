@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from caserver.client.client import Client, ClientSettings
-from caserver.environment import Clock, Entropy, SystemClock, SystemEntropy
+from caserver.common.environment import Clock, Entropy, SystemClock, SystemEntropy
 
 _WAIT_MAX = 86400.0  # seconds; poll takes 24 days at most, and ``wait_for`` repeats a wait
 

@@ -33,13 +33,13 @@ from caserver.client.client import (
     variable,
 )
 from caserver.client.connection import Kept
-from caserver.client.join_string import is_server
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.waits import USUAL, Limits, Waits
-from caserver.net.signs_of_life import DIGEST
-from caserver.text.fields import Secret
-from caserver.text.quoting import without_password
-from caserver.text.text_files import Unreadable, read_text
+from caserver.common.join_string import is_server
+from caserver.common.net.signs_of_life import DIGEST
+from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import without_password
+from caserver.common.text.text_files import Unreadable, read_text
 
 _UNKNOWN = "ACL not found"  # answer to an unknown or expired token
 _LACKS = re.compile(r"""lacks permission '([^']*)'(?: on "([^"]*)")?""")  # not the answer for a denied service

@@ -9,10 +9,10 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from caserver.client.files import read_regular, replacing
 from caserver.client.leaf import Identities
 from caserver.client.model.bundles import Bundles
-from caserver.text.fields import Secret
+from caserver.common.files import read_regular, replacing
+from caserver.common.text.fields import Secret
 
 _log = logging.getLogger("caserver.client")
 

@@ -13,7 +13,6 @@ from typing import Any
 from grpclib.client import Channel, UnaryStreamMethod
 from grpclib.exceptions import GRPCError
 
-from caserver.backoff import Backoff
 from caserver.client.client import ClientError
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.model.bundles import Bundles, Partner
@@ -26,11 +25,12 @@ from caserver.client.spiffe_messages import (
     X509SVIDRequest,
     X509SVIDResponse,
 )
-from caserver.environment import SystemEntropy
-from caserver.net.unix_socket import SCHEME
+from caserver.common.backoff import Backoff
+from caserver.common.environment import SystemEntropy
+from caserver.common.net.unix_socket import SCHEME
+from caserver.common.text.fields import Secret
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import parse_service_uri, signing_uri
-from caserver.text.fields import Secret
 
 _RETRY = (0.1, 5.0)  # seconds until the first and the last repetition of a failed call
 

@@ -2,6 +2,6 @@
 
 import sys
 
-from caserver.text import fields
+from caserver.common.text import fields
 
 sys.modules[__name__] = fields

@@ -2,6 +2,6 @@
 
 import sys
 
-from caserver.text import pem
+from caserver.common.text import pem
 
 sys.modules[__name__] = pem

@@ -2,6 +2,6 @@
 
 import sys
 
-from caserver.text import quoting
+from caserver.common.text import quoting
 
 sys.modules[__name__] = quoting

@@ -2,6 +2,6 @@
 
 import sys
 
-from caserver.text import text_files
+from caserver.common.text import text_files
 
 sys.modules[__name__] = text_files

@@ -2,6 +2,6 @@
 
 import sys
 
-from caserver.text import untrusted_json
+from caserver.common.text import untrusted_json
 
 sys.modules[__name__] = untrusted_json

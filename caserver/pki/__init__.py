@@ -2,4 +2,6 @@
 
 Everything is pure: times, serial numbers and keys are arguments. Begin with ``certificates``, which defines roots and leaves.
 ``chain`` checks leaves and connects old and new roots, and ``proof`` tests a rotation with real TLS handshakes.
+
+This wing may import ``common`` and ``errors``.
 """

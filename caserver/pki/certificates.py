@@ -23,13 +23,13 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 from msgspec import Struct
 
-from caserver.environment import PrivateKey
+from caserver.common.environment import PrivateKey
+from caserver.common.text.pem import certificates
+from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
 from caserver.pki.spiffe import signing_uri
-from caserver.text.pem import certificates
-from caserver.text.quoting import printable
 
 ROOT_NAME_LETTERS = 8  # base 36, after "pri-"
 

@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import SignatureAlgorithmOID
 from msgspec import Struct
 
-from caserver.environment import PrivateKey
+from caserver.common.environment import PrivateKey
+from caserver.common.text import pem
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
 from caserver.pki.der import ELEMENTS_MAX, elements
 from caserver.pki.spiffe import NAMESPACE, ServiceID, parse_service_uri
-from caserver.text import pem
 
 MAX_CSR_CHARS = 16 * 1024  # a CSR with an RSA-8192 key and a URI of 2 KiB has 7 KiB
 LEAF_CURVES = ("secp256r1", "secp384r1", "secp521r1")

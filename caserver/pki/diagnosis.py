@@ -14,6 +14,9 @@ from ipaddress import ip_address
 from cryptography import x509
 from msgspec import Struct, field
 
+from caserver.common.text.fields import ROOT_ID_SHOWN, Secret
+from caserver.common.text.pem import certificates
+from caserver.common.text.quoting import last_argument
 from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
@@ -26,9 +29,6 @@ from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
 from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, is_chosen, parse_service_uri
-from caserver.text.fields import ROOT_ID_SHOWN, Secret
-from caserver.text.pem import certificates
-from caserver.text.quoting import last_argument
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 

@@ -11,6 +11,8 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec import Struct
 
+from caserver.common.text import pem
+from caserver.common.text.fields import format_go_duration
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
 from caserver.pki.certificates import (
@@ -27,8 +29,6 @@ from caserver.pki.java_paths import java_warning, reading_faults
 from caserver.pki.name_constraints import directory_names, permits_name, readable_limits, shown
 from caserver.pki.paths import has_strong_hash, path_faults
 from caserver.pki.spiffe import signing_uri
-from caserver.text import pem
-from caserver.text.fields import format_go_duration
 
 CERTIFICATES_MAX = 20
 _UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion)

@@ -7,10 +7,10 @@ from ipaddress import ip_address
 
 from cryptography import x509
 
+from caserver.common.text.quoting import printable
 from caserver.errors import InvalidRequest
 from caserver.pki.certificates import extension
 from caserver.pki.dns_names import is_dns_name
-from caserver.text.quoting import printable
 
 _SHOWN_MAX = 100  # characters of a name in a message
 

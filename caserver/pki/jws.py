@@ -19,10 +19,10 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key, lo
 from msgspec import Struct
 from msgspec.json import encode
 
-from caserver.environment import PrivateKey
+from caserver.common.environment import PrivateKey
+from caserver.common.text import pem, untrusted_json
 from caserver.pki.certificates import read_first
 from caserver.pki.keys import public_key_der, rsa_fault
-from caserver.text import pem, untrusted_json
 
 if TYPE_CHECKING:
     from jwt.algorithms import Algorithm

@@ -21,10 +21,10 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from caserver.environment import CURVES, PrivateKey
+from caserver.common.environment import CURVES, PrivateKey
+from caserver.common.text import pem
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.text import pem
-from caserver.text.fields import Secret
 
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.environment import PrivateKey
+from caserver.common.environment import PrivateKey
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate
 

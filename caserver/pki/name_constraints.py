@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from caserver.common.text.quoting import printable
 from caserver.pki.certificates import extension
-from caserver.text.quoting import printable
 
 _ADDRESS = re.compile(r"[0-9.]+|[0-9a-f]*:[0-9a-f:]*")
 _HOST = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")  # Go cannot read a name with a space or an empty label

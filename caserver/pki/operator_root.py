@@ -14,7 +14,8 @@ from datetime import datetime
 
 from cryptography import x509
 
-from caserver.environment import PrivateKey
+from caserver.common.environment import PrivateKey
+from caserver.common.text.fields import Fault
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
@@ -54,7 +55,6 @@ from caserver.pki.name_constraints import (
 )
 from caserver.pki.paths import has_strong_hash, oid_problems
 from caserver.pki.spiffe import normalise_cluster_id, signing_uri
-from caserver.text.fields import Fault
 
 WITHOUT_URI = "AllowRootCertWithoutURI"
 

@@ -11,7 +11,7 @@ import re
 
 from msgspec import Struct
 
-from caserver.text.checked_word import checked_word, find_fields
+from caserver.common.text.checked_word import checked_word, find_fields
 
 _FIELDS = re.compile(r"([^/]+)/([^/]+)/([0-9a-f]{64}(?:,[0-9a-f]{64})*)")
 

@@ -11,12 +11,12 @@ from datetime import datetime
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from caserver.common.text.fields import Secret
+from caserver.common.text.pem import certificates
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.diagnosis import Check, Root, TrustBundle
-from caserver.text.fields import Secret
-from caserver.text.pem import certificates
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 Credential = tuple[Chain, Secret]  # with its key

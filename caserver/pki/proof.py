@@ -15,14 +15,14 @@ from datetime import datetime
 from cryptography import x509
 from msgspec import Struct
 
+from caserver.common.text import pem
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import extension, load_certificate, read_all
 from caserver.pki.chain import time_fault, unexpired
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.tls import client_context, server_context
-from caserver.text import pem
-from caserver.text.fields import Secret
 
 _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL; the ssl module has no name for it
 _MAX_ROUNDS = 16  # a TLS 1.3 handshake needs three

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from caserver.common.text import pem, untrusted_json
 from caserver.errors import InvalidConfig
 from caserver.pki import jws, tls
 from caserver.pki.certificates import extension, load_certificate, public_key_der, read_all
@@ -32,7 +33,6 @@ from caserver.pki.jwt_svid import is_usable
 from caserver.pki.keys import encode_pem, public_key_fault
 from caserver.pki.name_constraints import form_problems, is_readable
 from caserver.pki.paths import oid_problems
-from caserver.text import pem, untrusted_json
 
 BUNDLE_MAX = 64 << 10  # bytes of all roots and keys as DER
 _KEY_ID_MAX = 256  # characters

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from caserver.common.text.quoting import printable
 from caserver.errors import InvalidRequest
 from caserver.pki.paths import is_too_large
-from caserver.text.quoting import printable
 
 SUBJECT_MAX = 1024  # characters
 

@@ -11,10 +11,10 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
+from caserver.common.text import pem
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import uri_sans
 from caserver.pki.x509_svid import svid_id
-from caserver.text import pem
-from caserver.text.fields import Secret
 
 TLS13 = ssl.TLSVersion.TLSv1_3
 TLS12 = ssl.TLSVersion.TLSv1_2

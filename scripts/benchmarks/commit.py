@@ -19,10 +19,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from caserver.environment import SystemClock, SystemEntropy
-from caserver.internode.addresses import ServerAddress
-from caserver.raft.ports import Committed, Leadership
-from caserver.raft.thread import RaftSettings, RaftThread
+from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.raft.ports import Committed, Leadership
+from caserver.server.raft.thread import RaftSettings, RaftThread
 from scripts.benchmarks.floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
 from tests.testkit.processes.cluster import LOOPBACK, agent_command, free_ports
 

@@ -17,10 +17,10 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.config.agent_config import AgentConfig
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof
 from caserver.pki.spiffe import ServiceID
+from caserver.server.config.agent_config import AgentConfig
 from scripts.benchmarks.flood import SIGN
 from scripts.benchmarks.targets import ROOTS
 from scripts.benchmarks.wrk import Failed

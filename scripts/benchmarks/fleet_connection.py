@@ -19,7 +19,7 @@ from http import HTTPStatus
 from typing import TypeVar
 
 from caserver.client.connection import _PROBES
-from caserver.raft.mailbox import settle
+from caserver.server.raft.mailbox import settle
 from scripts.benchmarks.wrk import Failed
 
 Address = tuple[str, int]

@@ -23,7 +23,6 @@ from typing import NamedTuple
 import msgspec
 from cryptography import x509
 
-from caserver.backoff import Backoff
 from caserver.client import feed, host_proofs, login, reports
 from caserver.client.effect import History
 from caserver.client.leaf import TrustBundle, read_leaf
@@ -32,13 +31,14 @@ from caserver.client.model.answer import Shown
 from caserver.client.model.chains import Anchors, shortened
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
-from caserver.environment import PrivateKey, SystemClock, SystemEntropy
+from caserver.common.backoff import Backoff
+from caserver.common.environment import PrivateKey, SystemClock, SystemEntropy
+from caserver.host.workload import commands, process
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof, wanted_time
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.spiffe import ServiceID
-from caserver.workload import commands, process
 from scripts.benchmarks.fleet_connection import Answer, Refused
 from scripts.benchmarks.fleet_servers import INDEX, Servers, Shared
 from scripts.benchmarks.flood import SIGN

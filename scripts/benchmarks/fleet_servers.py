@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 
 from caserver.client import authorities, servers, waits
 from caserver.client.client import CONNECT_TIMEOUT
-from caserver.net import signs_of_life
+from caserver.common.net import signs_of_life
 from scripts.benchmarks.fleet_connection import Address, Answer, Connection, Refused, Sockets
 from scripts.benchmarks.targets import ROOTS
 

@@ -22,12 +22,12 @@ from pathlib import Path
 
 import msgspec
 
-from caserver.authority.ca_keys import NONCE_BYTES
-from caserver.internode.keyring import Keyring, decode_secret
-from caserver.node import archive
-from caserver.node.snapshots import SEAL_PURPOSE
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state, encode_state
+from caserver.server.authority.ca_keys import NONCE_BYTES
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.node import archive
+from caserver.server.node.snapshots import SEAL_PURPOSE
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state, encode_state
 from scripts.benchmarks import waiters
 from scripts.benchmarks.chart import plot, short
 from scripts.benchmarks.commit import processor_seconds

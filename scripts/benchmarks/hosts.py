@@ -16,14 +16,14 @@ from uuid import uuid4
 import structlog
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.agent.process import collect_garbage_rarely
-from caserver.authority.access.gathering import GATHER
-from caserver.operations.login import CreateJoinToken, Join, RemoveHost
-from caserver.operations.request import Request
+from caserver.common.text.fields import Secret
 from caserver.pki.host_proof import make_proof
-from caserver.state.codec import encode_state
-from caserver.state.commands import ExpireLeaves
-from caserver.text.fields import Secret
+from caserver.server.authority.access.gathering import GATHER
+from caserver.server.daemon.process import collect_garbage_rarely
+from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost
+from caserver.server.operations.request import Request
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.stored.commands import ExpireLeaves
 from tests.testkit.builders.fleets import leader_with, with_fleet
 
 SAMPLE = 200  # hosts that are measured

@@ -11,16 +11,16 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from caserver.agent.process import collect_garbage_rarely
-from caserver.environment import SystemClock, SystemEntropy
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.pki.serials import SERIAL_BYTES, serial_from
-from caserver.raft.ports import Committed, Leadership
-from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE
-from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import Command, ExpireLeaves, IssueLeaves
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import HOUR, CAState, LeafBatch
-from caserver.state.results import Result
+from caserver.server.daemon.process import collect_garbage_rarely
+from caserver.server.raft.ports import Committed, Leadership
+from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE
+from caserver.server.raft.thread import RaftSettings, RaftThread
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.commands import Command, ExpireLeaves, IssueLeaves
+from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
+from caserver.server.state.stored.results import Result
 from scripts.benchmarks.floor import KEYRING
 from tests.testkit.builders.states import initialized
 

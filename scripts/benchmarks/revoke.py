@@ -11,7 +11,7 @@ import time
 from contextlib import ExitStack
 from statistics import fmean
 
-from caserver.workload.commands import PAUSE
+from caserver.host.workload.commands import PAUSE
 from scripts.benchmarks.fleet_cluster import Release, releases, revoke, servers, stolen_host
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, wait_for

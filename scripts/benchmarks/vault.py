@@ -21,8 +21,8 @@ import requests
 import requests.adapters
 from cryptography import x509
 
-from caserver.providers.ports import Prepared, Provider, SignedLeaf, SigningOrder
-from caserver.providers.vault.factory import POOL_SIZE
+from caserver.server.providers.ports import Prepared, Provider, SignedLeaf, SigningOrder
+from caserver.server.providers.vault.factory import POOL_SIZE
 from tests.testkit.programs import openbao
 from tests.testkit.programs.vault import VaultLab, listed, now, order
 

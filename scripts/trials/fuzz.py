@@ -20,7 +20,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from caserver.api.routes.table import ROUTES
+from caserver.server.api.routes.table import ROUTES
 from scripts.trials.parsers import TARGETS, checks
 from tests.testkit.processes.cluster import Cluster
 from tests.testkit.traffic.fuzz import fuzz

@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from caserver.environment import SystemClock, SystemEntropy
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.errors import Corrupt
-from caserver.internode.addresses import ServerAddress
-from caserver.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
-from caserver.raft.thread import RaftSettings, RaftThread
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
+from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.cluster.streams_test import WITHIN, until
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, give_back
 from tests.testkit.rigs.raftlab import KEYRING, Register

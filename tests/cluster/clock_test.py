@@ -9,12 +9,12 @@ from datetime import timedelta
 
 import pytest
 
+from caserver.common.text.fields import Secret
 from caserver.errors import Unavailable
-from caserver.operations.ca import ChangeConfiguration
-from caserver.operations.cluster import ReadServers
-from caserver.raft.ports import Leadership
-from caserver.state.model import CAState
-from caserver.text.fields import Secret
+from caserver.server.operations.ca import ChangeConfiguration
+from caserver.server.operations.cluster import ReadServers
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.stored.model import CAState
 from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
 
 DAY = 24 * 3600.0

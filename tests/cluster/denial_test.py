@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from caserver.acl.permissions import Caller
 from caserver.errors import PermissionDenied
-from caserver.operations.ca import ChangeDenial
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import ChangeDenial
 from tests.testkit.rigs.in_process import Member, in_process_cluster
 
 

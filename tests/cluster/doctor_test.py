@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from caserver.cli import main
+from caserver.common.text.fields import Secret
 from caserver.pki.tls import TLS12, TLS13, server_context
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.scripted_tcp import read_request, serving
 from tests.testkit.processes.cluster import Cluster, wait_for

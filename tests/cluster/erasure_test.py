@@ -6,16 +6,23 @@ import asyncio
 import base64
 from pathlib import Path
 
-from caserver.environment import SystemClock, SystemEntropy
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.raft.ports import Committed, Leadership, Seals
-from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Command, Initialize, PruneRoots
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState, Index, RootID, StoredConfiguration
-from caserver.state.results import Applied, Result
-from caserver.state.sealing import erases
+from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import Committed, Leadership, Seals
+from caserver.server.raft.thread import RaftSettings, RaftThread
+from caserver.server.state.machine.sealing import erases
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.commands import (
+    AbortChange,
+    ActivateRoot,
+    BeginChange,
+    Command,
+    Initialize,
+    PruneRoots,
+)
+from caserver.server.state.stored.model import CAState, Index, RootID, StoredConfiguration
+from caserver.server.state.stored.results import Applied, Result
 from tests.testkit.builders.states import CLUSTER_ID, DAY, HMAC_KEY, NOW, ROOT_IDS, new_root, stored
 
 Node = RaftThread[Command, CAState, Result]

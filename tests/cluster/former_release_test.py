@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.cluster.upgrade_test import (
     CURRENT,
     FINISH,

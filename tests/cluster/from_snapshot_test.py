@@ -6,7 +6,7 @@ from datetime import datetime
 import pytest
 
 from caserver.cli import main
-from caserver.internode.keyring import Keyring, decode_secret
+from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.cluster.snapshot_test import OTHER_SECRET, SECRET, roots, saved
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, run_cli

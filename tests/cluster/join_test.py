@@ -15,19 +15,19 @@ from msgspec.structs import replace
 from caserver.cli import main
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.authorities import Authorities
-from caserver.client.files import DRAFT
 from caserver.client.host_keys import new_key
 from caserver.client.join_file import read_join
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.state_file import read_state
-from caserver.environment import SystemEntropy
-from caserver.internode.https_ca import HttpsCA
-from caserver.internode.keyring import Keyring
+from caserver.common.environment import SystemEntropy
+from caserver.common.files import DRAFT
+from caserver.host.workload import joining
+from caserver.host.workload.access import Access, ClocksDiffer, servers_of
+from caserver.host.workload.settings import read_settings
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import make_proof
-from caserver.workload import joining
-from caserver.workload.access import Access, ClocksDiffer, servers_of
-from caserver.workload.settings import read_settings
+from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring
 from tests.cluster.keyring_test import Load, roll
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import cast
 
 from caserver.cli import main
-from caserver.internode.keyring import Keyring
-from caserver.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.server.keys.keyring import Keyring
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import ENDS_WITHIN, Cluster, Node, keygen, wait_for

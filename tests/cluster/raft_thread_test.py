@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from caserver.environment import SystemClock, SystemEntropy
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.errors import Corrupt, NotLeader
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.raft.ports import Committed, Leadership, NotCommitted, Seals
-from caserver.raft.thread import RaftSettings, RaftThread
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import Committed, Leadership, NotCommitted, Seals
+from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.testkit.rigs.raftlab import Register, corrupting
 
 Thread = RaftThread[str, tuple[str, ...], int]

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.internode.addresses import AddressBook, ServerAddress
-from caserver.internode.identity import NodeIdentity
-from caserver.internode.keyring import Keyring
-from caserver.internode.membership import Membership
-from caserver.raft.links.frames import FRAME_BYTES_MAX, frame
-from caserver.raft.links.streams import Limits, Streams
-from caserver.raft.messages import Message, SnapshotChunk, Vote, encode
+from caserver.server.internode.addresses import AddressBook, ServerAddress
+from caserver.server.internode.identity import NodeIdentity
+from caserver.server.internode.membership import Membership
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.links.frames import FRAME_BYTES_MAX, frame
+from caserver.server.raft.links.streams import Limits, Streams
+from caserver.server.raft.messages import Message, SnapshotChunk, Vote, encode
 from tests.testkit.rigs.resource_limits import no_more_descriptors
 
 NAMES = ("n1", "n2", "n3")

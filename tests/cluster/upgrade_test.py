@@ -9,10 +9,10 @@ from http.client import HTTPConnection
 
 import pytest
 
-from caserver.environment import release
+from caserver.common.environment import release
 from caserver.pki.host_proof import make_proof
-from caserver.raft.engine import SNAPSHOT_EVERY
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.raft.engine import SNAPSHOT_EVERY
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import private_key

@@ -5,10 +5,10 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping
 
-from caserver.environment import Clock, SystemEntropy, ThreadWorkers
-from caserver.providers.ports import ProviderFactory
-from caserver.providers.vault.factory import VaultFactory
-from caserver.providers.vault.settings import VaultLocal
+from caserver.common.environment import Clock, SystemEntropy, ThreadWorkers
+from caserver.server.providers.ports import ProviderFactory
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.providers.vault.settings import VaultLocal
 from tests.contract.authority.vault_rotation_test import matrix
 from tests.testkit.programs.vault import THREADS, VaultLab
 from tests.testkit.rigs.in_process import InProcessCluster, in_process_cluster

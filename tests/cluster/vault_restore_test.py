@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.environment import SystemEntropy
+from caserver.common.environment import SystemEntropy
 from caserver.errors import CaserverError, InvalidConfig
-from caserver.node.snapshots import Backups
-from caserver.operations.ca import DistrustRoot, IssuedLeaf, RevocationStep, Revoke, WithdrawRoot
-from caserver.providers.vault.factory import VaultFactory
-from caserver.providers.vault.settings import VaultLocal
-from caserver.state.model import CARoot, CAState, Stolen
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.snapshots import Backups
+from caserver.server.operations.ca import DistrustRoot, IssuedLeaf, RevocationStep, Revoke, WithdrawRoot
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.providers.vault.settings import VaultLocal
+from caserver.server.state.stored.model import CARoot, CAState, Stolen
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab

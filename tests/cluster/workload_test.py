@@ -18,7 +18,7 @@ from cryptography import x509
 from spiffe import WorkloadApiClient
 from spiffe.workloadapi.errors import FetchX509SvidError
 
-from caserver.net.listening import OPENING_SECONDS
+from caserver.common.net.listening import OPENING_SECONDS
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.fake_ca import FakeCA, serving
 from tests.testkit.processes.cluster import (
@@ -234,7 +234,7 @@ def test_an_agent_without_metrics_does_not_load_aiohttp(tmp_path: Path) -> None:
     with serving(FakeCA()) as address:
         arguments = (f"-http-addr={address}", "-service=web", f"-out={tmp_path}/web")
         with WorkloadAgent(tmp_path, *arguments, environ={"PYTHONPROFILEIMPORTTIME": "1"}) as agent:
-            assert "caserver.workload.delivery" in agent.log
+            assert "caserver.host.workload.delivery" in agent.log
             assert "aiohttp" not in agent.log
 
 

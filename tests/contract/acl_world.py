@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 from datetime import datetime
 from typing import Any
 
-from caserver.acl.bootstrap_secret import BootstrapSecret
-from caserver.config.acl_settings import ACLSettings
-from caserver.state.codec import encode_command, encode_state
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.acl.bootstrap_secret import BootstrapSecret
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.state.machine.codec import encode_command, encode_state
 from tests.contract.world import KEYRING, Response, World, running
 
 MASTER = "11111111-0000-0000-0000-000000000001"  # the management token of the recordings

@@ -10,14 +10,14 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from caserver.api import options
-from caserver.api.call import Call
-from caserver.api.handlers.federation import get_offer
-from caserver.authority.federation.endpoints import OFFER_EVERY
 from caserver.errors import CaserverError
-from caserver.internode.keyring import Keyring
 from caserver.pki.partner_string import parse_partner
-from caserver.state.federation_apply import partners_of
+from caserver.server.api import options
+from caserver.server.api.call import Call
+from caserver.server.api.handlers.federation import get_offer
+from caserver.server.authority.federation.endpoints import OFFER_EVERY
+from caserver.server.keys.keyring import Keyring
+from caserver.server.state.machine.federation_apply import partners_of
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.revoking import Fleet, read

@@ -9,13 +9,13 @@ from urllib.parse import urlencode
 from caserver.cli.ca.revoke import Run
 from caserver.cli.flags import CommandFailed
 from caserver.client import UnexpectedResponse
-from caserver.environment import SystemEntropy
+from caserver.common.environment import SystemEntropy
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import leads_to
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import tag_of_id
 from caserver.pki.spiffe import ServiceID
-from caserver.state.links import offered
+from caserver.server.state.views.links import offered
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.world import World

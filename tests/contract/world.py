@@ -14,18 +14,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from caserver.agent.assembly import Server
-from caserver.agent.health import Validity
-from caserver.api.call import NodeView
-from caserver.api.documents.agent import KeptSetting, Reloaded
-from caserver.api.serving.server import ApiServer, Listener
-from caserver.config.acl_settings import ACLSettings
-from caserver.config.agent_config import AgentConfig
 from caserver.errors import CaserverError, NotLeader, ReloadFailed
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
-from caserver.node.frames import decode_request, encode_answer
+from caserver.server.api.call import NodeView
+from caserver.server.api.documents.agent import KeptSetting, Reloaded
+from caserver.server.api.serving.server import ApiServer, Listener
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.assembly import Server
+from caserver.server.daemon.health import Validity
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.frames import decode_request, encode_answer
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fake_raft import ChangingRaft
 from tests.testkit.doubles.fakes import FakeLog, FakeReset, ManualClock, SeededEntropy, settle

@@ -15,15 +15,15 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.probe import Probe
-from caserver.environment import DetachedWorkers, SystemClock
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.environment import DetachedWorkers, SystemClock
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.host.workload.attestation import ServedSocket, of_everyone
+from caserver.host.workload.check import GRACE, Check
+from caserver.host.workload.files import write_files
+from caserver.host.workload.given import Given
+from caserver.host.workload.grpc_server import serve
+from caserver.host.workload.settings import Workload
 from caserver.pki.effect_report import Obstacle
-from caserver.workload.attestation import ServedSocket, of_everyone
-from caserver.workload.check import GRACE, Check
-from caserver.workload.files import write_files
-from caserver.workload.given import Given
-from caserver.workload.grpc_server import serve
-from caserver.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.examples import (

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from caserver.host.workload.files import is_applied, roots_change
 from caserver.pki.certificates import load_certificate
-from caserver.workload.files import is_applied, roots_change
 from tests.testkit.manual import blocks, section
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,

@@ -17,7 +17,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.client import Client, ClientSettings
 from caserver.pki.host_proof import make_proof
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.authority.ca_keys import open_root_key
 from caserver.errors import CaserverError, CommitUnknown
-from caserver.operations.ca import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.ca_keys import open_root_key
+from caserver.server.operations.ca import (
     DistrustRoot,
     InstallChain,
     IssuedLeaf,
@@ -21,7 +21,7 @@ from caserver.operations.ca import (
     RotateRoot,
     UndoRotation,
 )
-from caserver.state.commands import ActivateRoot, Initialize, SetConfiguration, SetIntermediate
+from caserver.server.state.stored.commands import ActivateRoot, Initialize, SetConfiguration, SetIntermediate
 from tests.testkit.builders.company import Company
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, Killed, ManualClock, Tripwire, settle

@@ -17,9 +17,9 @@ from itertools import count
 import pytest
 from cryptography import x509
 
-from caserver.node import archive
 from caserver.pki.certificates import load_certificate
-from caserver.state.codec import decode_state
+from caserver.server.node import archive
+from caserver.server.state.machine.codec import decode_state
 from tests.fault.company_root_test import HANDSHAKES, PAUSE, Company, change_and_kill_the_leader, connect_ca, succeeded
 from tests.testkit.processes.cluster import CONFIGURATION, SLOW_POLL, Cluster, wait_for
 from tests.testkit.programs import openbao, openssl, softhsm

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from caserver.raft.engine import Proposal
-from caserver.raft.messages import ServerReport, Stage
-from caserver.raft.ports import Committed, NotCommitted, Outcome
+from caserver.server.raft.engine import Proposal
+from caserver.server.raft.messages import ServerReport, Stage
+from caserver.server.raft.ports import Committed, NotCommitted, Outcome
 from tests.testkit.rigs.raftlab import Lab
 from tests.testkit.seeds import seeded
 

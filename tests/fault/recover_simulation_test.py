@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from caserver.raft.ports import Committed
-from caserver.raft.storage.data_dir import MARKER_FILE, Marker
-from caserver.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
+from caserver.server.raft.ports import Committed
+from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
 from tests.fault.raft_simulation_test import Chaos
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, Lab, Register

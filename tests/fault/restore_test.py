@@ -9,11 +9,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
 from caserver.errors import CaserverError
-from caserver.node.snapshots import Backups
-from caserver.state.model import RESTORE_IDLE, CAState
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.snapshots import Backups
+from caserver.server.state.stored.model import RESTORE_IDLE, CAState
 from tests.contract.api.handlers.snapshot_test import ANOTHER_ROOT, change
 from tests.contract.world import KEYRING, World, running
 from tests.testkit.doubles.fakes import FakeLog, settle

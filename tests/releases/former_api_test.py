@@ -4,12 +4,13 @@ import json
 
 import pytest
 
-from caserver.api.documents import ca as documents
 from caserver.cli import main
-from caserver.providers.vault.settings import VaultLocal
-from caserver.state import configuration, model
-from caserver.state.model import Index
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.api.documents import ca as documents
+from caserver.server.providers.vault.settings import VaultLocal
+from caserver.server.state.settings import configuration
+from caserver.server.state.stored import model
+from caserver.server.state.stored.model import Index
 from tests.contract.acl_world import get, guarded
 from tests.contract.world import KEYRING, running
 from tests.testkit.builders.formats import parse_initial

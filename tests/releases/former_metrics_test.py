@@ -4,9 +4,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from caserver.api.metrics import Metrics
-from caserver.telemetry import metrics
-from caserver.telemetry.metrics import Reading, Totals, prometheus
+from caserver.common.telemetry import metrics
+from caserver.common.telemetry.metrics import Reading, Totals, prometheus
+from caserver.server.api.metrics import Metrics
 
 READINGS = (
     Reading(metrics.TOKEN_EXPIRY, 60),

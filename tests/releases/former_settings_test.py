@@ -6,9 +6,9 @@ import pytest
 
 from caserver.cli import VERBS
 from caserver.cli.flags import UsageError
-from caserver.config.agent_config import AgentConfig
-from caserver.config.document import parse_hcl, read
-from caserver.config.interfaces import expand
+from caserver.common.settings.document import parse_hcl, read
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.interfaces import expand
 from tests.unit.config.interfaces_test import MACHINE
 
 FORMER, NEW = "limits { http_strangers_per_second = 7 }", "limits { http_unauthenticated_per_second = 8 }"

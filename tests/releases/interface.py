@@ -147,11 +147,11 @@ async def _answers():
 
 
 def _settings():
-    from caserver.config.agent_config import KEYS
-    from caserver.config.consul_keys import IGNORED, JOIN_KEYS
-    from caserver.config.former_keys import SOURCES
-    from caserver.providers.vault.settings import AUTH_KINDS
-    from caserver.state.configuration import known_keys
+    from caserver.server.config.agent_config import KEYS
+    from caserver.server.config.consul_keys import IGNORED, JOIN_KEYS
+    from caserver.server.config.former_keys import SOURCES
+    from caserver.server.providers.vault.settings import AUTH_KINDS
+    from caserver.server.state.settings.configuration import known_keys
     from tests.testkit.builders.formats import FORMATS
 
     ignored = (f"{table}.{key}".lstrip(".") for table, keys in IGNORED.items() for key in keys)
@@ -164,11 +164,11 @@ def _settings():
 
 def offered():
     """Return the lines of the present code."""
-    from caserver.api.routes import openapi
-    from caserver.api.routes.table import ROUTES
     from caserver.cli import VERBS
-    from caserver.config.sources import CLIENT_VARIABLES
-    from caserver.telemetry.metrics import METRICS, Reading, former
+    from caserver.common.settings.sources import CLIENT_VARIABLES
+    from caserver.common.telemetry.metrics import METRICS, Reading, former
+    from caserver.server.api.routes import openapi
+    from caserver.server.api.routes.table import ROUTES
     from tests.contract.project.manual_test import names  # its tests keep these tables equal to the code
 
     devcluster = re.findall(r'add_argument\(\s*"([^"]+)"', (ROOT / "scripts/dev/devcluster.py").read_text())

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from caserver.internode.keyring import Keyring, decode_secret
+from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.testkit.doubles.memory_disk import MemoryDisk
 
 FOLDER = Path(__file__).parent

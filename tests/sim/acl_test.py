@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from caserver.config.acl_settings import ACLSettings
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.config.acl_settings import ACLSettings
 from tests.sim.node import Parts
 from tests.sim.world import simulate
 from tests.testkit.seeds import seeded

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from caserver.operations.ca import IssuedLeaf
 from caserver.pki.chain import CROSS_SIGNED_MAX
-from caserver.state.lifecycle import linked_roots
-from caserver.state.lineage import lineage
-from caserver.state.model import CAState
+from caserver.server.operations.ca import IssuedLeaf
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.lifecycle import linked_roots
+from caserver.server.state.views.lineage import lineage
 from tests.testkit.judges.paths import verify_chain, verify_whole_chain
 from tests.testkit.rigs.nodes import split_chain
 

@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import cast
 
-from caserver.internode.keyring import Keyring
-from caserver.raft.entries import Entry
-from caserver.raft.storage.data_dir import MARKER_FILE, Marker
-from caserver.raft.storage.journal import _MAGIC, JOURNAL_FILE, Contents, block_at
-from caserver.raft.storage.snapshot_file import HEAD_BYTES, SNAPSHOT_FILE
-from caserver.raft.storage.snapshot_file import decode as decode_snapshot
-from caserver.state.sealed import KEY_ID_BYTES
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.entries import Entry
+from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.journal import _MAGIC, JOURNAL_FILE, Contents, block_at
+from caserver.server.raft.storage.snapshot_file import HEAD_BYTES, SNAPSHOT_FILE
+from caserver.server.raft.storage.snapshot_file import decode as decode_snapshot
+from caserver.server.state.stored.sealed import KEY_ID_BYTES
 
 AHEAD = 4096  # bytes of zeros that may follow a journal whose process died
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 
-from caserver.raft.messages import Stage
+from caserver.server.raft.messages import Stage
 from tests.sim.disk import Death
 from tests.sim.fleet import ENTRIES_MIN, Fleet
 from tests.sim.network import LATE_SECONDS

@@ -10,7 +10,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from caserver.internode.addresses import ServerAddress
+from caserver.server.internode.addresses import ServerAddress
 from tests.sim.disk import Death
 from tests.sim.node import Node, Setting, address_of
 

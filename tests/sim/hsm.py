@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.authority.ca_keys import open_pending_key, open_root_key
 from caserver.errors import ProviderUnavailable
-from caserver.operations.ca import MakeCSR
 from caserver.pki.keys import public_key_der
-from caserver.providers.pkcs11.jobs import Create, Destroy, Job, Login, Result
-from caserver.state.codec import encode_state
-from caserver.state.held_keys import key_of
-from caserver.state.lineage import lineage
-from caserver.state.model import CAState, KeyName
+from caserver.server.authority.ca_keys import open_pending_key, open_root_key
+from caserver.server.operations.ca import MakeCSR
+from caserver.server.providers.pkcs11.jobs import Create, Destroy, Job, Login, Result
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.stored.model import CAState, KeyName
+from caserver.server.state.views.held_keys import key_of
+from caserver.server.state.views.lineage import lineage
 from tests.sim.disk import Death
 from tests.testkit.doubles.token import MemoryToken
 from tests.testkit.judges.leaks import leaks

@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
-from caserver.operations.ca import (
+from caserver.server.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
     MakeCSR,
@@ -18,9 +19,8 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.operations.request import Request
-from caserver.providers.pkcs11.jobs import Create, Destroy
-from caserver.text.fields import Secret
+from caserver.server.operations.request import Request
+from caserver.server.providers.pkcs11.jobs import Create, Destroy
 from tests.sim.faults import Faults
 from tests.sim.hsm import PROVIDER, Hsm
 from tests.sim.node import Life

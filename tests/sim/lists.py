@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
-from caserver.raft.entries import LIST, Configuration, Entry, control_in
+from caserver.server.raft.entries import LIST, Configuration, Entry, control_in
 
 if TYPE_CHECKING:
     from tests.sim.node import Life, Node

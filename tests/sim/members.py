@@ -8,10 +8,10 @@ from contextlib import contextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
 from caserver.errors import CaserverError
-from caserver.operations.cluster import AddPeer, FinishUpgrade, RemovePeer
-from caserver.raft.entries import LIST
-from caserver.raft.messages import AppendEntries, Message
-from caserver.raft.ports import AddServer, ChangeAnswer, RemoveServer, ServerChange, Verdict
+from caserver.server.operations.cluster import AddPeer, FinishUpgrade, RemovePeer
+from caserver.server.raft.entries import LIST
+from caserver.server.raft.messages import AppendEntries, Message
+from caserver.server.raft.ports import AddServer, ChangeAnswer, RemoveServer, ServerChange, Verdict
 from tests.sim.disk import Death
 from tests.sim.faults import Faults
 from tests.sim.fleet import NAMES, Fleet

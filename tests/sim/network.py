@@ -17,10 +17,10 @@ from typing import Any, Protocol, cast
 from zlib import crc32
 
 from caserver.errors import CommitUnknown, NotLeader
-from caserver.internode.addresses import AddressBook, ServerAddress
-from caserver.internode.membership import Hello, Membership
-from caserver.raft import messages
-from caserver.raft.messages import Heartbeat, Message, ServerList, ServerReport, SnapshotChunk
+from caserver.server.internode.addresses import AddressBook, ServerAddress
+from caserver.server.internode.membership import Hello, Membership
+from caserver.server.raft import messages
+from caserver.server.raft.messages import Heartbeat, Message, ServerList, ServerReport, SnapshotChunk
 from tests.sim.loop import Process, VirtualLoop
 
 TIMEOUT_SECONDS = 3.0  # of a link without progress (TCP_USER_TIMEOUT of the real streams)

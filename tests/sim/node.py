@@ -17,39 +17,39 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.agent.check_process import PAUSE
-from caserver.config.acl_settings import ACLSettings
-from caserver.environment import Clock, Entropy
+from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError, Corrupt
-from caserver.internode.addresses import AddressBook, ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
-from caserver.node.frames import decode_request, encode_answer
-from caserver.node.to_leader import LeaderClient
-from caserver.operations.ca import LeavesSigned
-from caserver.operations.request import Answer, AnswerT, Request
 from caserver.pki.proof import prove
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.pkcs11.factory import Pkcs11Factory
-from caserver.providers.ports import ProviderFactory
-from caserver.raft.elections import Timing
-from caserver.raft.engine import Engine
-from caserver.raft.messages import Message
-from caserver.raft.ports import ChangeOutcome, Committed, NotCommitted, Outcome, Seals, ServerChange
-from caserver.raft.replicated_log import ReplicatedLog
-from caserver.raft.status import RaftStatus
-from caserver.raft.storage.data_dir import DataDir
-from caserver.raft.storage.journal import Journal
-from caserver.raft.stored_keys import UPDATE_SECONDS, StoredKeys
-from caserver.raft.thread import bind_cluster, bind_level
-from caserver.state.commands import Command, IssueLeaves
-from caserver.state.level_numbers import FIRST_LEVEL
-from caserver.state.log import Log, is_removed
-from caserver.state.machine import CAStateMachine, can_wait
-from caserver.state.model import CAState
-from caserver.state.results import Result
-from caserver.state.sealing import erases, keys_in_command, keys_in_state
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.daemon.check_process import PAUSE
+from caserver.server.internode.addresses import AddressBook, ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.frames import decode_request, encode_answer
+from caserver.server.node.to_leader import LeaderClient
+from caserver.server.operations.ca import LeavesSigned
+from caserver.server.operations.request import Answer, AnswerT, Request
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.pkcs11.factory import Pkcs11Factory
+from caserver.server.providers.ports import ProviderFactory
+from caserver.server.raft.elections import Timing
+from caserver.server.raft.engine import Engine
+from caserver.server.raft.messages import Message
+from caserver.server.raft.ports import ChangeOutcome, Committed, NotCommitted, Outcome, Seals, ServerChange
+from caserver.server.raft.replicated_log import ReplicatedLog
+from caserver.server.raft.status import RaftStatus
+from caserver.server.raft.storage.data_dir import DataDir
+from caserver.server.raft.storage.journal import Journal
+from caserver.server.raft.stored_keys import UPDATE_SECONDS, StoredKeys
+from caserver.server.raft.thread import bind_cluster, bind_level
+from caserver.server.state.log import Log, is_removed
+from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
+from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
+from caserver.server.state.stored.commands import Command, IssueLeaves
+from caserver.server.state.stored.level_numbers import FIRST_LEVEL
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Result
 from tests.sim.defects import named, traced
 from tests.sim.disk import Crash, Death, Platter, SimDisk
 from tests.sim.hsm import PROVIDER, REQUEST, Hsm, SimModule

@@ -8,10 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from caserver.raft.entries import Entry
-from caserver.raft.storage import recovery
-from caserver.state.key_change import keyring_status
-from caserver.state.machine import CAStateMachine
+from caserver.server.raft.entries import Entry
+from caserver.server.raft.storage import recovery
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.views.key_change import keyring_status
 from tests.sim.disk import Death, SimDisk
 
 if TYPE_CHECKING:

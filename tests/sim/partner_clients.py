@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from caserver.operations.federation import ChangePartner, Federate
-from caserver.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
-from caserver.operations.request import Request
-from caserver.state.federation import Endpoint
-from caserver.state.federation_apply import partners_of
-from caserver.state.model import CAState
+from caserver.server.operations.federation import ChangePartner, Federate
+from caserver.server.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
+from caserver.server.operations.request import Request
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.stored.federation import Endpoint
+from caserver.server.state.stored.model import CAState
 
 if TYPE_CHECKING:
     from tests.sim.node import Life

@@ -8,22 +8,22 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.operations.ca import SignLeaves
-from caserver.operations.request import Answer, Request
-from caserver.raft.engine import Engine
-from caserver.raft.messages import AppendReply, ConfirmLeader, Vote
-from caserver.raft.ports import ChangeAnswer, Committed, Leadership, Outcome, RemoveServer, Verdict
-from caserver.raft.storage.data_dir import DataDir
-from caserver.raft.storage.journal import Journal, Truncated
-from caserver.raft.storage.snapshot_file import Snapshot
-from caserver.state.apply import apply
-from caserver.state.codec import encode_state
-from caserver.state.commands import Command, IssueLeaves
-from caserver.state.log import Log
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState, PendingCleanup
-from caserver.state.results import Result
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import SignLeaves
+from caserver.server.operations.request import Answer, Request
+from caserver.server.raft.engine import Engine
+from caserver.server.raft.messages import AppendReply, ConfirmLeader, Vote
+from caserver.server.raft.ports import ChangeAnswer, Committed, Leadership, Outcome, RemoveServer, Verdict
+from caserver.server.raft.storage.data_dir import DataDir
+from caserver.server.raft.storage.journal import Journal, Truncated
+from caserver.server.raft.storage.snapshot_file import Snapshot
+from caserver.server.state.log import Log
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.commands import Command, IssueLeaves
+from caserver.server.state.stored.model import CAState, PendingCleanup
+from caserver.server.state.stored.results import Result
 from tests.sim.node import Life, Parts, SimLog
 
 PLANTED_TEXT = "planted"  # of the exceptions

@@ -10,7 +10,7 @@ from inspect import iscoroutinefunction
 from typing import Any, cast
 
 from caserver.errors import ProviderUnavailable
-from caserver.providers.ports import Cleanup, Provider, ProviderFactory
+from caserver.server.providers.ports import Cleanup, Provider, ProviderFactory
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeFactory
 

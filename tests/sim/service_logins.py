@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.operations.grants import ChangeGrant, Names, RenewLeaves
-from caserver.operations.login import (
+from caserver.common.text.fields import Secret
+from caserver.pki.host_proof import make_proof
+from caserver.server.operations.grants import ChangeGrant, Names, RenewLeaves
+from caserver.server.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
     Join,
@@ -22,10 +24,8 @@ from caserver.operations.login import (
     RemoveHost,
     UpdateHost,
 )
-from caserver.pki.host_proof import make_proof
-from caserver.state.acl import new_id
-from caserver.state.login import AuthMethod, BindingRule, JWTConfig
-from caserver.text.fields import Secret
+from caserver.server.state.stored.acl import new_id
+from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 from tests.sim.service_tokens import Grant, ServiceToken
 from tests.testkit.builders import jwts
 

@@ -10,8 +10,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from caserver.acl.permissions import Caller
-from caserver.operations.acl import (
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.acl import (
     CloneToken,
     CreatePolicy,
     CreateToken,
@@ -21,10 +22,9 @@ from caserver.operations.acl import (
     TokenFields,
     UpdateToken,
 )
-from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
-from caserver.operations.request import Request
-from caserver.state.acl import ServiceIdentity, new_id
-from caserver.text.fields import Secret
+from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
+from caserver.server.operations.request import Request
+from caserver.server.state.stored.acl import ServiceIdentity, new_id
 
 if TYPE_CHECKING:
     from tests.sim.node import Life

@@ -6,12 +6,12 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from caserver.state.codec import decode_command
-from caserver.state.commands import ActivateRoot, BeginChange, Command, PruneRoots, RaiseLevel
-from caserver.state.expiry import kept_until, may_prune
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState
-from caserver.state.results import Applied, Refused
+from caserver.server.state.machine.codec import decode_command
+from caserver.server.state.machine.expiry import kept_until, may_prune
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.commands import ActivateRoot, BeginChange, Command, PruneRoots, RaiseLevel
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Applied, Refused
 from tests.testkit.builders import states
 from tests.testkit.builders.states import (
     DAY,

@@ -26,7 +26,7 @@ from collections.abc import Iterator
 import pysyncobj.syncobj
 import pytest
 
-from caserver.raft.messages import AppendEntries
+from caserver.server.raft.messages import AppendEntries
 from tests.sim.planted import PLANTED
 from tests.sim.world import TRUNCATING, simulate
 from tests.testkit.rigs.raftlab import Lab, committed

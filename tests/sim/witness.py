@@ -37,16 +37,16 @@ from typing import TYPE_CHECKING, Any
 from cryptography.x509 import DNSName, SubjectAlternativeName
 
 from caserver.errors import Corrupt
-from caserver.operations.ca import IssuedLeaf, LeavesSigned
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.dns_names import dns_names
-from caserver.raft.entries import COMMAND, LIST
-from caserver.raft.messages import AppendReply, Message, Vote, VoteRequest
-from caserver.raft.storage.data_dir import REMOVED
-from caserver.state.apply import apply
-from caserver.state.claims import all_claims
-from caserver.state.codec import decode_command, encode_state
-from caserver.state.commands import (
+from caserver.server.operations.ca import IssuedLeaf, LeavesSigned
+from caserver.server.raft.entries import COMMAND, LIST
+from caserver.server.raft.messages import AppendReply, Message, Vote, VoteRequest
+from caserver.server.raft.storage.data_dir import REMOVED
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.claims import all_claims
+from caserver.server.state.machine.codec import decode_command, encode_state
+from caserver.server.state.stored.commands import (
     ActivateRoot,
     Command,
     DropLinks,
@@ -56,8 +56,8 @@ from caserver.state.commands import (
     SetConfiguration,
     SetIntermediate,
 )
-from caserver.state.model import CAState
-from caserver.state.results import Applied
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Applied
 from tests.sim.bundles import Bundles
 from tests.sim.defects import DefectWatch
 from tests.sim.lists import Lists

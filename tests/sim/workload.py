@@ -10,9 +10,12 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import Any
 
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, NotLeader, ProviderUnavailable
-from caserver.node.leaf_cache import CachedLeaf
-from caserver.operations.ca import (
+from caserver.pki.csr import make_csr
+from caserver.pki.spiffe import ServiceID
+from caserver.server.node.leaf_cache import CachedLeaf
+from caserver.server.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
     InstallChain,
@@ -24,13 +27,10 @@ from caserver.operations.ca import (
     SignLeaves,
     UndoRotation,
 )
-from caserver.operations.cluster import FinishUpgrade, ReadAt, ReadIndex, ReadServers, TransferLeadership
-from caserver.pki.csr import make_csr
-from caserver.pki.spiffe import ServiceID
-from caserver.raft.ports import Leadership
-from caserver.state.model import CAState, Index, Stolen
-from caserver.state.removals import barred_roots
-from caserver.text.fields import Secret
+from caserver.server.operations.cluster import FinishUpgrade, ReadAt, ReadIndex, ReadServers, TransferLeadership
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.machine.removals import barred_roots
+from caserver.server.state.stored.model import CAState, Index, Stolen
 from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
 from tests.sim.partner_clients import PartnerClients

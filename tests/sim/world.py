@@ -27,13 +27,13 @@ from typing import Any
 import pysyncobj.syncobj
 import structlog
 
-from caserver.authority.upkeep.cleanups import RETRY_MAX
-from caserver.config.acl_settings import ACLSettings
-from caserver.environment import SystemClock
+from caserver.common.environment import SystemClock
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
-from caserver.raft.seam import bind_monotonic, install
-from caserver.state.lifecycle import due
-from caserver.text.fields import Secret
+from caserver.server.authority.upkeep.cleanups import RETRY_MAX
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.raft.seam import bind_monotonic, install
+from caserver.server.state.views.lifecycle import due
 from tests.sim.defects import named, traced
 from tests.sim.faults import Faults
 from tests.sim.fleet import Fleet

@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from caserver.authority.upkeep.forecast import fails_at
 from caserver.errors import ProviderUnavailable
-from caserver.operations.ca import IssuedLeaf
 from caserver.pki.certificates import describe
-from caserver.state.ledger import BACKDATED
+from caserver.server.authority.upkeep.forecast import fails_at
+from caserver.server.operations.ca import IssuedLeaf
+from caserver.server.state.machine.ledger import BACKDATED
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.judges.paths import verify_chain, verify_whole_chain
 from tests.testkit.rigs.nodes import DAY, Node, build_node, initial_configuration, running, split_chain

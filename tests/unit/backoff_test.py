@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.backoff import Backoff, RetryTimer
+from caserver.common.backoff import Backoff, RetryTimer
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from caserver.environment import first, shielded, within
+from caserver.common.environment import first, shielded, within
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 

@@ -17,10 +17,10 @@ from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Ta
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
-from caserver.text import untrusted_json
-from caserver.text.fields import fold, nearest
-from caserver.text.pem import ignored_in_chain
-from caserver.text.text_files import NotAPath, checked_path, content_kind
+from caserver.common.text import untrusted_json
+from caserver.common.text.fields import fold, nearest
+from caserver.common.text.pem import ignored_in_chain
+from caserver.common.text.text_files import NotAPath, checked_path, content_kind
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _WARNING_WAIT = 5  # seconds in which an operator can stop a withdrawal

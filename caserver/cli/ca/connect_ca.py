@@ -14,11 +14,11 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import as_json, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
-from caserver.client.files import replacing
+from caserver.common.files import replacing
+from caserver.common.text import pem
+from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import InvalidConfig
 from caserver.pki.dns_names import is_label
-from caserver.text import pem
-from caserver.text.text_files import Unreadable, read_text
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.

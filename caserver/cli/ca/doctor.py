@@ -16,7 +16,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
 
 if TYPE_CHECKING:
     from caserver.client.probe import Probe
@@ -32,7 +32,7 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     from msgspec.json import decode  # noqa: PLC0415
     from msgspec.structs import replace  # noqa: PLC0415
 
-    from caserver.environment import SystemClock  # noqa: PLC0415
+    from caserver.common.environment import SystemClock  # noqa: PLC0415
     from caserver.pki import diagnosis  # noqa: PLC0415
 
     _check_flags(parsed)
@@ -126,8 +126,8 @@ def _check_holders(api: API, now: datetime, query: Mapping[str, str]) -> list[Ch
     """Check the holders, and the time of a revocation; nothing on a server that is too old to know them."""
     from caserver.cli.ca.revoke import SETTLE  # noqa: PLC0415 - as above
     from caserver.client.holder_health import check_holders, check_revocation  # noqa: PLC0415
+    from caserver.host.workload.commands import PAUSE  # noqa: PLC0415
     from caserver.pki.diagnosis import Check  # noqa: PLC0415
-    from caserver.workload.commands import PAUSE  # noqa: PLC0415
 
     try:
         found = api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
@@ -229,7 +229,7 @@ def _server_name(parsed: Parsed) -> str:
 
 def _probe(parsed: Parsed) -> Probe:
     from caserver.client.probe import Probe  # noqa: PLC0415 - as above
-    from caserver.config.servers import PORT_MAX  # noqa: PLC0415
+    from caserver.server.config.servers import PORT_MAX  # noqa: PLC0415
 
     host, _, port = parsed.text("tls").rpartition(":")
     if "/" in host or not (port.isdecimal() and 0 < int(port) <= PORT_MAX):  # the system would wrap a larger one

@@ -24,7 +24,7 @@ def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
     # Imported here because they load slowly.
     from msgspec.structs import replace  # noqa: PLC0415
 
-    from caserver.client.join_string import is_server  # noqa: PLC0415
+    from caserver.common.join_string import is_server  # noqa: PLC0415
     from caserver.pki.partner_string import parse_partner  # noqa: PLC0415
 
     servers = tuple(parsed.texts("server"))

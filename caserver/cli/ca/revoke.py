@@ -12,7 +12,7 @@ from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, 
 from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say
 from caserver.cli.waiting import pause
-from caserver.text.fields import go_duration
+from caserver.common.text.fields import go_duration
 
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _LATE = 3  # seconds after the window from which a holder was not merely the last one

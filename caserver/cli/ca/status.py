@@ -16,7 +16,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
 from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
-from caserver.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.fields import ROOT_ID_SHOWN
 
 _STATUS = "/v1/connect/ca/status"
 _FAILURE = "Error querying the status of the CA"

@@ -15,10 +15,10 @@ import tarfile
 from contextlib import suppress
 from datetime import UTC, datetime
 
+from caserver.common.text.text_files import decode
 from caserver.errors import InvalidArchive
-from caserver.node import archive
-from caserver.state.sealed import Sealed
-from caserver.text.text_files import decode
+from caserver.server.node import archive
+from caserver.server.state.stored.sealed import Sealed
 from scripts.trials.parsers.checks import ROOT, expand, repeated, require, require_equal, require_message
 
 WORDS = (

@@ -9,14 +9,14 @@ import io
 
 from msgspec.structs import replace
 
-from caserver.consul_snapshot.records import Records
-from caserver.consul_snapshot.takeover import Takeover
 from caserver.errors import InvalidArchive
-from caserver.internode.keyring import Keyring
-from caserver.node import archive
-from caserver.providers.registry import config_formats
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.imports.consul.records import Records
+from caserver.server.imports.consul.takeover import Takeover
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.providers.registry import config_formats
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from scripts.trials.parsers.checks import ROOT, require, require_equal, require_message
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 

@@ -10,9 +10,9 @@ import json
 import re
 from contextlib import suppress
 
-from caserver.acl.policy_text import parse_rules
-from caserver.config.document import parse_hcl
+from caserver.common.settings.document import parse_hcl
 from caserver.errors import InvalidRequest
+from caserver.server.acl.policy_text import parse_rules
 from scripts.trials.parsers.checks import ROOT, expand, repeated, require, require_equal, require_message
 
 WORDS = (

@@ -19,11 +19,11 @@ from aiohttp.base_protocol import BaseProtocol
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.http_parser import HttpRequestParser, HttpRequestParserPy
 
-from caserver.api.http.front import PIECE, Connection, Entrance, Front, Steps
-from caserver.api.http.incoming import HEAD_MAX, Incoming, InvalidHTTP, Request
-from caserver.environment import SystemClock
+from caserver.common.environment import SystemClock
+from caserver.common.net.listening import Limits
 from caserver.errors import InvalidRequest
-from caserver.net.listening import Limits
+from caserver.server.api.http.front import PIECE, Connection, Entrance, Front, Steps
+from caserver.server.api.http.incoming import HEAD_MAX, Incoming, InvalidHTTP, Request
 from scripts.trials.parsers.checks import expand, repeated, require, require_equal
 
 WORDS = (

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from caserver.acl.selector import LIST, NESTING_MAX, SELECTOR_MAX, VALUE, Selector, Values, parse_selector
+from caserver.server.acl.selector import LIST, NESTING_MAX, SELECTOR_MAX, VALUE, Selector, Values, parse_selector
 from scripts.trials.parsers.checks import expand, repeated, require, require_equal, require_message
 
 WORDS = (

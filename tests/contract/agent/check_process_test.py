@@ -13,9 +13,9 @@ import pytest
 from cryptography import x509
 from structlog.testing import capture_logs
 
-from caserver.agent.check_process import BUSY, IDLE, PAUSE, CheckProcess
-from caserver.authority.leaves.checks import Checks
 from caserver.pki.keys import public_key_der
+from caserver.server.authority.leaves.checks import Checks
+from caserver.server.daemon.check_process import BUSY, IDLE, PAUSE, CheckProcess
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ROOT

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import structlog
 
-from caserver.agent.daemon import run
-from caserver.agent.process import EXIT_FAILED, GC_THRESHOLDS, collect_garbage_rarely
-from caserver.config.agent_config import AgentConfig
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.daemon import run
+from caserver.server.daemon.process import EXIT_FAILED, GC_THRESHOLDS, collect_garbage_rarely
 
 
 @dataclass

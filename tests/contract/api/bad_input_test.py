@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.state.codec import encode_state
+from caserver.server.state.machine.codec import encode_state
 from tests.contract.bad_input import addresses, configurations, csrs, roots, wire
 from tests.contract.bad_input.case import CONFIGURATION, SIGN, Case, put
 from tests.contract.world import CLUSTER_ID, Response, World, closed, parsed, running

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.api.routes.table import ROUTES
+from caserver.server.api.routes.table import ROUTES
 from tests.testkit.processes.cluster import Cluster
 from tests.testkit.seeds import seeded
 from tests.testkit.traffic.fuzz import fuzz

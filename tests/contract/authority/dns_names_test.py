@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
-from caserver.operations.ca import Effect, IssuedLeaf
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.tls import server_context
-from caserver.text.fields import Secret
+from caserver.server.operations.ca import Effect, IssuedLeaf
 from tests.contract.authority.vault_rotation_test import Leader, leading, matrix
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import LOOPBACK

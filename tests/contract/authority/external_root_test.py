@@ -6,12 +6,12 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
+from caserver.common.text.pem import Block, blocks
 from caserver.pki.certificates import load_certificate
 from caserver.pki.keys import pkcs8_pem
-from caserver.state.commands import RaiseLevel
-from caserver.state.log import commit
-from caserver.state.sealing import sealed_values
-from caserver.text.pem import Block, blocks
+from caserver.server.state.log import commit
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.commands import RaiseLevel
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.authority.removals_test import AS_MASTER, CA, LEVEL_1, change, leaf, restore, save, world
 from tests.testkit.builders.company import Company, uris

@@ -7,13 +7,13 @@ import pytest
 import pytest_asyncio
 
 from caserver.client.trust import fingerprint
-from caserver.environment import epoch_seconds
-from caserver.internode.releases import Release
-from caserver.state.codec import encode_state
-from caserver.state.commands import PruneRoots, RaiseLevel
-from caserver.state.log import commit, submit
-from caserver.state.model import HOUR
-from caserver.state.sealing import sealed_values
+from caserver.common.environment import epoch_seconds
+from caserver.server.internode.releases import Release
+from caserver.server.state.log import commit, submit
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.commands import PruneRoots, RaiseLevel
+from caserver.server.state.stored.model import HOUR
 from tests.contract.acl_world import MASTER, get, guarded, made_token, put
 from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, hosts, join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked

@@ -11,7 +11,7 @@ from caserver.client import Identity
 from caserver.client.state_file import read_state
 from caserver.pki.certificates import describe
 from caserver.pki.keys import pkcs8_pem
-from caserver.state.removals import barred_roots
+from caserver.server.state.machine.removals import barred_roots
 from tests.contract.acl_world import guarded, put
 from tests.contract.api.handlers.revocation_test import HEADERS, restore, save
 from tests.contract.authority.removals_test import CA, LEVEL_1

@@ -7,8 +7,8 @@ import pytest
 from cryptography import x509
 
 from caserver.errors import InvalidConfig, InvalidRequest
-from caserver.operations.ca import DistrustRoot, Effect, InstallChain, MakeCSR, RenewIntermediate, RotateRoot
-from caserver.operations.grants import ChangeGrant, Names
+from caserver.server.operations.ca import DistrustRoot, Effect, InstallChain, MakeCSR, RenewIntermediate, RotateRoot
+from caserver.server.operations.grants import ChangeGrant, Names
 from tests.contract.authority.vault_rotation_test import leading
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders.company import Company

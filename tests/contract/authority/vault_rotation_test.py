@@ -15,16 +15,23 @@ from secrets import token_hex
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.authority.authority import Authority
-from caserver.environment import InlineWorkers, SystemEntropy
-from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, PlannedRequest, SignLeaves
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.vault.factory import VaultFactory
-from caserver.providers.vault.settings import VaultLocal
-from caserver.raft.ports import Leadership
-from caserver.state.model import CARoot, CAState
-from caserver.text.fields import Secret
+from caserver.common.environment import InlineWorkers, SystemEntropy
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.authority import Authority
+from caserver.server.operations.ca import (
+    ChangeConfiguration,
+    IssuedLeaf,
+    LeavesSigned,
+    Plan,
+    PlannedRequest,
+    SignLeaves,
+)
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.providers.vault.settings import VaultLocal
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.keys import key_pem
 from tests.testkit.programs import openssl

@@ -8,12 +8,12 @@ from datetime import timedelta
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.environment import SystemEntropy
-from caserver.operations.ca import RenewIntermediate, SignLeaves
-from caserver.providers.vault.factory import VaultFactory
-from caserver.providers.vault.settings import VaultLocal
-from caserver.state.configuration import parse_initial
+from caserver.common.environment import SystemEntropy
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import RenewIntermediate, SignLeaves
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.providers.vault.settings import VaultLocal
+from caserver.server.state.settings.configuration import parse_initial
 from tests.cluster.from_consul_test import successor
 from tests.contract.authority.vault_rotation_test import Leader
 from tests.testkit.doubles.fakes import FakeLog

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from caserver.cli import main
 from caserver.client import Client, ClientSettings, Secret
-from caserver.client.join_string import JoinString
 from caserver.client.login import HostLogin
-from caserver.environment import release
-from caserver.state.contacts import successors
-from caserver.workload import joining
+from caserver.common.environment import release
+from caserver.common.join_string import JoinString
+from caserver.host.workload import joining
+from caserver.server.state.views.contacts import successors
 from tests.contract.acl_world import MASTER, get, guarded, made_token
 from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked

@@ -8,9 +8,9 @@ import pytest
 import yaml
 
 from caserver.cli import main
-from caserver.internode.https_ca import HttpsCA
-from caserver.internode.keyring import Keyring, decode_secret
 from caserver.pki.certificates import load_certificate
+from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring, decode_secret
 
 
 def test_the_manifest_has_the_secrets_of_the_files_in_a_restricted_namespace(tmp_path, capsys):

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from caserver.config.acl_settings import ACLSettings
-from caserver.internode.keyring import Keyring, decode_secret
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.contract.cli.init_test import contents, loaded
 from tests.contract.cli.snapshot_test import CONSULS
 from tests.testkit.processes.cluster import keygen

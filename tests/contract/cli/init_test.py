@@ -11,8 +11,8 @@ import pytest
 from cryptography import x509
 
 from caserver.cli import main
-from caserver.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6
-from caserver.config.agent_config import AgentConfig
+from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6
+from caserver.server.config.agent_config import AgentConfig
 from tests.testkit.processes.cluster import agent_command, free_ports, keygen, wait_for
 
 PORTS = ("http", "https", "server", "forward")

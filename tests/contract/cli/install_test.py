@@ -16,11 +16,11 @@ from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.uninstall import uninstall
 from caserver.client import ClientError
 from caserver.client.join_file import read_join
-from caserver.config.agent_config import AgentConfig
-from caserver.config.document import read
+from caserver.common.settings.document import read
 from caserver.errors import InvalidConfig
-from caserver.internode.keyring import Keyring, decode_secret
-from caserver.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
 from tests.contract.cli.init_test import PORTS, sourced
 from tests.testkit.processes.cluster import agent_command, free_ports, wait_for
 

@@ -12,10 +12,10 @@ import pytest
 
 from caserver.cli import VERBS, main
 from caserver.client import ClientError
-from caserver.client.join_string import JoinString
 from caserver.client.servers import TokenFile
-from caserver.text.fields import Secret
-from caserver.text.text_files import NotAPath, checked_path, read_text
+from caserver.common.join_string import JoinString
+from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import NotAPath, checked_path, read_text
 from tests.testkit.keys import key_pem
 
 KEY = key_pem("ec-256")

@@ -32,11 +32,11 @@ def test_small_commands_load_nothing_heavy(words: list[str]) -> None:
 
 
 def test_a_single_server_loads_no_library_for_peers_vault_or_clients() -> None:
-    code = "import sys, caserver.cli; from caserver.agent import daemon; print(*sys.modules)"
+    code = "import sys, caserver.cli; from caserver.server.daemon import daemon; print(*sys.modules)"
 
     done = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, cwd=ROOT)
 
-    assert "caserver.agent.daemon" in done.stdout.split()
+    assert "caserver.server.daemon.daemon" in done.stdout.split()
     assert not set(done.stdout.split()) & {"aiohttp", "hvac", "requests", "http.client", "importlib.metadata"}
 
 

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.client.client import ConnectionFailed
+from caserver.common.text.fields import Secret
 from caserver.pki import tls
-from caserver.text.fields import Secret
 from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 ROOTS = "/v1/connect/ca/roots"

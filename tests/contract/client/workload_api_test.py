@@ -18,9 +18,9 @@ from caserver.client.leaf import Identities
 from caserver.client.spiffe_messages import SVID_PATH, DiscoveryResponse, X509SVIDRequest
 from caserver.client.trust import Trust
 from caserver.client.workload_api import WorkloadAPI
-from caserver.net.unix_socket import UnixSocket
-from caserver.workload.attestation import ServedSocket, of_users
-from caserver.workload.grpc_server import Server, serve
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.host.workload.attestation import ServedSocket, of_users
+from caserver.host.workload.grpc_server import Server, serve
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.identities import Host
 from tests.testkit.processes.cluster import wait_for

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.agent_config import AgentConfig, ConnectSettings
+from caserver.common.text.fields import fault_text
 from caserver.errors import InvalidConfig
-from caserver.providers.builtin.factory import initial_root_faults
-from caserver.text.fields import fault_text
+from caserver.server.config.agent_config import AgentConfig, ConnectSettings
+from caserver.server.providers.builtin.factory import initial_root_faults
 from tests.contract.consul.differences import file_difference
 from tests.contract.consul.replay_test import assert_same_shape
 from tests.contract.recordings import FILES, in_scope

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.agent_config import AgentConfig
-from caserver.config.listener_tls import check_files
 from caserver.errors import InvalidConfig
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.listener_tls import check_files
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.processes.cluster import LOOPBACK, Node, agent_command, free_ports, wait_for

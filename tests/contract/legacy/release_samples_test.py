@@ -8,25 +8,25 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from caserver.acl.gate import TokenHasher
-from caserver.authority.ca_keys import open_root_key
 from caserver.cli import main
 from caserver.client.host_keys import read_key
 from caserver.client.state_file import read_state
-from caserver.config.acl_settings import ACLSettings
-from caserver.legacy.migration import any_export, migrate
-from caserver.node.snapshots import verify
+from caserver.common.text.fields import Secret
+from caserver.host.workload.files import is_applied, is_unchanged, read_files, read_foreign, roots_change
+from caserver.host.workload.settings import Workload
 from caserver.pki.host_proof import checked_proof, make_proof
 from caserver.pki.keys import load_private_key, public_key_der
-from caserver.raft.storage.recovery import export
-from caserver.state.acl import ACLMode, Grant
-from caserver.state.codec import decode_state
-from caserver.state.jwt_issuer import key_purpose
-from caserver.state.ledger import leaves
-from caserver.state.machine import CAStateMachine
-from caserver.text.fields import Secret
-from caserver.workload.files import is_applied, is_unchanged, read_files, read_foreign, roots_change
-from caserver.workload.settings import Workload
+from caserver.server.acl.gate import TokenHasher
+from caserver.server.authority.ca_keys import open_root_key
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.imports.first_release.migration import any_export, migrate
+from caserver.server.node.snapshots import verify
+from caserver.server.raft.storage.recovery import export
+from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.machine.ledger import leaves
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.acl import ACLMode, Grant
+from caserver.server.state.stored.jwt_issuer import key_purpose
 from tests.releases.samples import BUILTIN, DEVICE, FEDERATED, REMOVALS, SAMPLES, VAULT
 from tests.testkit.builders.formats import open_stored
 from tests.testkit.judges.invariants import verifies

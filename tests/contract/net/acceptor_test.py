@@ -5,7 +5,7 @@ import socket
 from contextlib import ExitStack
 from itertools import pairwise
 
-from caserver.net.acceptor import Acceptor
+from caserver.common.net.acceptor import Acceptor
 
 PAUSE = 0.02  # seconds
 

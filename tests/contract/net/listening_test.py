@@ -11,10 +11,10 @@ import pytest
 import structlog.testing
 from msgspec.structs import replace
 
-from caserver.internode.identity import NodeIdentity
-from caserver.internode.keyring import Keyring
-from caserver.net.listening import Limits, Listening
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.net.listening import Limits, Listening
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.keyring import Keyring
 from tests.testkit.rigs.resource_limits import no_more_descriptors
 
 KEYRING = Keyring([b"k" * 32])

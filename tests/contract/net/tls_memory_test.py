@@ -12,9 +12,9 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 
 import pytest
 
-from caserver.internode.identity import NodeIdentity
-from caserver.net.listening import MANY, Limits, Listening
-from caserver.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX, can_narrow
+from caserver.common.net.listening import MANY, Limits, Listening
+from caserver.common.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX, can_narrow
+from caserver.server.internode.identity import NodeIdentity
 from tests.contract.net.listening_test import KEYRING, until
 
 CLIENT_CONTEXT = NodeIdentity(KEYRING, "n2").client_context()

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.net import unix_socket
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.net import unix_socket
+from caserver.common.net.unix_socket import UnixSocket
 
 
 def test_the_mode_is_set_before_a_client_can_connect(tmp_path: Path) -> None:

@@ -8,16 +8,16 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, Unavailable
-from caserver.internode.identity import NodeIdentity
-from caserver.internode.keyring import Keyring
-from caserver.node.channel import Channel, _Link
-from caserver.node.frames import decode_answer, encode_request
-from caserver.operations.ca import SignLeaves
-from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex
-from caserver.operations.request import Answer, Request
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.channel import Channel, _Link
+from caserver.server.node.frames import decode_answer, encode_request
+from caserver.server.operations.ca import SignLeaves
+from caserver.server.operations.cluster import LeadershipMoved, ReadAt, ReadIndex
+from caserver.server.operations.request import Answer, Request
 
 OURS, THEIRS = Keyring([b"o" * 32]), Keyring([b"t" * 32])
 TIMEOUT = 60.0  # seconds for a frame and its answer

@@ -11,10 +11,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
+from caserver.common.text.fields import Secret
 from caserver.pki import certificates, keys
 from caserver.pki.name_constraints import permits_domain
 from caserver.pki.proof import Cell, Endpoint, prove
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key

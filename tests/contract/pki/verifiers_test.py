@@ -20,8 +20,6 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.operations.ca import InstallChain, MakeCSR, RotateRoot, UndoRotation
 from caserver.pki import keys
 from caserver.pki.certificates import (
     LEAF_KEY_USAGE,
@@ -34,6 +32,8 @@ from caserver.pki.certificates import (
 from caserver.pki.leaf_der import Issuer
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import InstallChain, MakeCSR, RotateRoot, UndoRotation
 from tests.testkit.builders import mesh
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN

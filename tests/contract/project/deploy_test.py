@@ -18,13 +18,13 @@ import pytest
 import yaml  # type: ignore[import-untyped]
 from cryptography.x509 import DNSName, SubjectAlternativeName
 
-from caserver.api.routes.table import ROUTES
 from caserver.cli import main
 from caserver.client import ClientSettings
-from caserver.environment import release
-from caserver.kubernetes.settings import read_settings as read_signer_settings
+from caserver.common.environment import release
+from caserver.host.signer.settings import read_settings as read_signer_settings
+from caserver.host.workload.settings import read_settings
 from caserver.pki.certificates import load_certificate
-from caserver.workload.settings import read_settings
+from caserver.server.api.routes.table import ROUTES
 from tests.testkit.manual import page, section
 
 ROOT = Path(__file__).resolve().parents[3]

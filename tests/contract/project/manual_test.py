@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from caserver.acl.policy_text import parse_rules
-from caserver.api.routes.table import ROUTES
 from caserver.cli.help import FORMER
 from caserver.client import ClientSettings
 from caserver.client.ca_health import REMEDIES
-from caserver.config.agent_config import KEYS, AgentConfig
+from caserver.common.telemetry.metrics import METRICS
 from caserver.errors import InvalidConfig
-from caserver.kubernetes import settings as signer_settings
-from caserver.providers.vault.settings import AUTH_KINDS, VaultLocal
-from caserver.state import configuration
-from caserver.telemetry.metrics import METRICS
-from caserver.workload.settings import read_settings
+from caserver.host.signer import settings as signer_settings
+from caserver.host.workload.settings import read_settings
+from caserver.server.acl.policy_text import parse_rules
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.config.agent_config import KEYS, AgentConfig
+from caserver.server.providers.vault.settings import AUTH_KINDS, VaultLocal
+from caserver.server.state.settings import configuration
 from tests.testkit.builders.formats import FORMATS, parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from caserver.client.ca_health import REMEDIES
-from caserver.telemetry.metrics import METRICS
+from caserver.common.telemetry.metrics import METRICS
 from tests.testkit.manual import section
 from tests.testkit.programs.prometheus import ALERTS, MONITORING, PANELS, RULES
 

@@ -14,18 +14,18 @@ import pytest_asyncio
 from cryptography import x509
 from msgspec.structs import replace
 
-from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
 from caserver.pki.chain import check_external_leaf
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.pkcs11.device import Module
-from caserver.providers.pkcs11.factory import Pkcs11Factory
-from caserver.providers.ports import Backend, Prepared, Provider, SignedLeaf
-from caserver.state.configuration import CAConfiguration
-from caserver.state.device_keys import new_key_name
-from caserver.state.model import CARoot
-from caserver.text.fields import Secret
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.pkcs11.device import Module
+from caserver.server.providers.pkcs11.factory import Pkcs11Factory
+from caserver.server.providers.ports import Backend, Prepared, Provider, SignedLeaf
+from caserver.server.state.machine.device_keys import new_key_name
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import CARoot
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs import openssl, softhsm

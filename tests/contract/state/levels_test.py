@@ -7,9 +7,9 @@ from typing import get_args
 
 import pytest
 
-from caserver.operations.table import OPERATIONS
-from caserver.state.commands import Command, RaiseLevel
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.operations.table import OPERATIONS
+from caserver.server.state.stored.commands import Command, RaiseLevel
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.judges import levels
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.processes.other_releases import altered

@@ -16,12 +16,12 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.leaf import Leaf, TrustBundle
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.common.text.fields import Secret
+from caserver.host.workload.attestation import ServedSocket, of_everyone
+from caserver.host.workload.grpc_server import serve
+from caserver.host.workload.streams import Streams
 from caserver.pki import tls
-from caserver.text.fields import Secret
-from caserver.workload.attestation import ServedSocket, of_everyone
-from caserver.workload.grpc_server import serve
-from caserver.workload.streams import Streams
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import key_pem

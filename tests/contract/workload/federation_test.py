@@ -17,11 +17,11 @@ from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
 from caserver.client.spiffe_messages import JWT_BUNDLES_PATH, JWT_SVID_PATH, VALIDATE_PATH, JWTSVIDRequest
 from caserver.client.spiffe_messages import ValidateJWTSVIDRequest as Validate
-from caserver.environment import SystemClock
+from caserver.common.environment import SystemClock
 from caserver.errors import InvalidConfig
+from caserver.host.workload.process import Agent, Machine
+from caserver.host.workload.settings import read_settings
 from caserver.pki import tls
-from caserver.workload.process import Agent, Machine
-from caserver.workload.settings import read_settings
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fake_ca import LOOPBACK, FakeCA, Refusal, serving
 from tests.testkit.doubles.partners import BUNDLES, JWT, SPIFFE_BUNDLE, Domain, Federation, TokenKey
@@ -216,7 +216,7 @@ async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation,
 
 
 def test_an_agent_without_these_features_loads_no_library_for_them():
-    code = "import sys, caserver.workload.process, caserver.workload.grpc_server; print({'jwt', 'aiohttp'} & {*sys.modules})"
+    code = "import sys, caserver.host.workload.process, caserver.host.workload.grpc_server; print({'jwt', 'aiohttp'} & {*sys.modules})"
 
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
 

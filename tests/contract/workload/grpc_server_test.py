@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from caserver.client.spiffe_messages import SVID_PATH, X509SVIDResponse
-from caserver.net.unix_socket import UnixSocket
-from caserver.workload.attestation import ServedSocket, of_everyone, of_users
-from caserver.workload.grpc_server import CALLS_MAX, REQUESTS_MAX, serve
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.host.workload.attestation import ServedSocket, of_everyone, of_users
+from caserver.host.workload.grpc_server import CALLS_MAX, REQUESTS_MAX, serve
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.users import believing_to_be
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient

@@ -11,16 +11,16 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
-from caserver.api.serving.server import ApiServer, Listener
 from caserver.client import ClientError, ClientSettings, Secret
-from caserver.client.join_string import JoinString
 from caserver.client.runtime import Runtime
 from caserver.client.state_file import write_state
-from caserver.environment import SystemEntropy
+from caserver.common.environment import SystemEntropy
+from caserver.common.join_string import JoinString
+from caserver.host.workload import joining
+from caserver.host.workload.access import Access, ClocksDiffer, leaf_hashes
+from caserver.host.workload.settings import read_settings
 from caserver.pki.tls import server_context
-from caserver.workload import joining
-from caserver.workload.access import Access, ClocksDiffer, leaf_hashes
-from caserver.workload.settings import read_settings
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, at, guarded
 from tests.contract.api.handlers.hosts_test import hosts, made
 from tests.testkit.doubles.fakes import ManualClock

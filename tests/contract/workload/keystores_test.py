@@ -10,9 +10,9 @@ import pytest
 from cryptography.hazmat.primitives.serialization import pkcs12
 from structlog.testing import capture_logs
 
-from caserver.text.text_files import decode
-from caserver.workload.files import write_files
-from caserver.workload.settings import Workload
+from caserver.common.text.text_files import decode
+from caserver.host.workload.files import write_files
+from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 from tests.unit.workload.delivery_test import delivering, web
 from tests.unit.workload.files_test import identity

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import pytest
 
+from caserver.host.workload.given import read_given
 from caserver.pki.effect_report import Obstacle
-from caserver.workload.given import read_given
 from tests.contract.workload.reports_test import Rig, files
 from tests.testkit.doubles.fake_ca import FakeCA, serving
 

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
+from caserver.common.telemetry.metrics import WORKLOAD_PROBLEM
+from caserver.host.workload.process import Agent, Machine
+from caserver.host.workload.settings import read_settings
 from caserver.pki.effect_report import PLACE_LENGTH, Obstacle
-from caserver.telemetry.metrics import WORKLOAD_PROBLEM
-from caserver.workload.process import Agent, Machine
-from caserver.workload.settings import read_settings
 from tests.testkit.doubles.fake_ca import REPORT, FakeCA, serving
 from tests.testkit.doubles.fakes import ManualClock
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Backup
 from tests.sim.mesh.revocations import Result

@@ -10,28 +10,28 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from caserver.api.http.front import Connection, Entrance, Front
-from caserver.api.http.origin import Hosts, Restrictions
-from caserver.api.serving.responder import Responder
-from caserver.config.agent_config import AgentConfig
-from caserver.config.servers import Peer
-from caserver.environment import InlineWorkers, release
+from caserver.common.environment import InlineWorkers, release
+from caserver.common.net.listening import Limits
 from caserver.errors import CaserverError, CommitUnknown, NotLeader
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
-from caserver.net.listening import Limits
-from caserver.node.archive import encoded_state, unpack
-from caserver.node.frames import decode_request, encode_answer
-from caserver.node.snapshots import verified
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.raft.ports import CLOCK_SKEW_MAX, Committed, KeyReport, Leadership, NotCommitted
-from caserver.raft.status import PeerStatus, RaftStatus
-from caserver.state.codec import encode_state
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState
-from caserver.state.restore_apply import restored_state
+from caserver.server.api.http.front import Connection, Entrance, Front
+from caserver.server.api.http.origin import Hosts, Restrictions
+from caserver.server.api.serving.responder import Responder
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.servers import Peer
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.archive import encoded_state, unpack
+from caserver.server.node.frames import decode_request, encode_answer
+from caserver.server.node.snapshots import verified
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.raft.ports import CLOCK_SKEW_MAX, Committed, KeyReport, Leadership, NotCommitted
+from caserver.server.raft.status import PeerStatus, RaftStatus
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
 from tests.sim.loop import Process
 from tests.sim.mesh.clocks import MachineClock
 from tests.testkit.builders.formats import parse_initial

@@ -17,9 +17,9 @@ from caserver.client.client import ClientError, ClientSettings
 from caserver.client.feed import Feed
 from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers
-from caserver.telemetry.metrics import WORKLOAD_PROBLEM
-from caserver.workload.process import Agent, Machine, first_join
-from caserver.workload.settings import Settings, read_settings
+from caserver.common.telemetry.metrics import WORKLOAD_PROBLEM
+from caserver.host.workload.process import Agent, Machine, first_join
+from caserver.host.workload.settings import Settings, read_settings
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import URLS
 from tests.sim.mesh.network import Uplink

@@ -14,9 +14,9 @@ from http.client import HTTPResponse
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
-from caserver.api.http.front import PIECE
 from caserver.client.client import CONNECT_TIMEOUT, Client, ClientSettings
 from caserver.client.connection import Response
+from caserver.server.api.http.front import PIECE
 from tests.sim.mesh.clocks import DAY, MachineClock
 from tests.sim.mesh.threads import Condition, block
 

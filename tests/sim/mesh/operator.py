@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from caserver.cli.flags import CommandFailed
 from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.revocation import is_unfinished
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.state.machine.revocation import is_unfinished
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import MANAGEMENT, NAMES
 from tests.sim.mesh.network import Uplink

@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.changes import CHANGES, REVOCATIONS, Change
 from tests.sim.mesh.clocks import DAY, HOUR
 from tests.sim.mesh.faults import CLOCKS, OF_HOLDERS, OTHERS, Fault, device_lost

@@ -16,9 +16,9 @@ from caserver.client.model.clocks import SKEW
 from caserver.client.model.roots import Listed
 from caserver.client.model.step import Granted, step
 from caserver.client.reports import OwnReporter
-from caserver.environment import epoch_seconds
-from caserver.state.commands import IssueHeldLeaves, IssueLeaves, PruneRoots
-from caserver.state.expiry import may_prune
+from caserver.common.environment import epoch_seconds
+from caserver.server.state.machine.expiry import may_prune
+from caserver.server.state.stored.commands import IssueHeldLeaves, IssueLeaves, PruneRoots
 from tests.sim.mesh.world import Parts
 
 

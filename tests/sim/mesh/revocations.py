@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.flags import CommandFailed
 from caserver.client.client import ClientError
-from caserver.state.expiry import unexpired
-from caserver.state.revocation import is_unfinished
+from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.machine.revocation import is_unfinished
 from tests.sim.mesh.liars import SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem

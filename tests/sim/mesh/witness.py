@@ -20,7 +20,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from caserver.state.commands import ActivateRoot, PruneRoots, RestoreCommit
+from caserver.server.state.stored.commands import ActivateRoot, PruneRoots, RestoreCommit
 from tests.sim.mesh.host import Held, Host
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
 

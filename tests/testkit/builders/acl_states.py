@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from caserver.state.acl import (
+from caserver.server.state.stored.acl import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
     MANAGEMENT_NAME,
@@ -21,7 +21,7 @@ from caserver.state.acl import (
     host_token_size,
     stored_size,
 )
-from caserver.state.commands import (
+from caserver.server.state.stored.commands import (
     ACLBootstrap,
     ACLCommand,
     ACLInitialize,
@@ -37,7 +37,7 @@ from caserver.state.commands import (
     SetPolicy,
     SetToken,
 )
-from caserver.state.login import HOST_METHOD, AuthMethod, BindingRule, Host, JWTConfig
+from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host, JWTConfig
 
 NOW = 1_800_000_000
 ACCESSORS = ("a1", "a2", "a3")

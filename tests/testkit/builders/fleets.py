@@ -10,18 +10,18 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from caserver.acl.gate import HMAC_KEY_PURPOSE
-from caserver.acl.permissions import Caller
-from caserver.agent.assembly import Server
-from caserver.config.acl_settings import ACLSettings
-from caserver.environment import epoch_seconds
-from caserver.operations.request import Request
-from caserver.state.acl import ACLState, ServiceIdentity, Token, new_id, with_hosts, with_tokens
-from caserver.state.collector import hide
-from caserver.state.commands import Initialize, RaiseLevel
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.login import HOST_METHOD, Contact, Host
-from caserver.state.machine import CAStateMachine
+from caserver.common.environment import epoch_seconds
+from caserver.server.acl.gate import HMAC_KEY_PURPOSE
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.daemon.assembly import Server
+from caserver.server.operations.request import Request
+from caserver.server.state.machine.collector import hide
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token, new_id, with_hosts, with_tokens
+from caserver.server.state.stored.commands import Initialize, RaiseLevel
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.rigs.assembled import agent_settings, assembled

@@ -12,15 +12,15 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID
 
-from caserver.authority.ca_keys import open_root_key
-from caserver.internode.keyring import Keyring, decode_secret
-from caserver.node import archive
 from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
 from caserver.pki.keys import load_private_key
-from caserver.state.codec import decode_state
-from caserver.state.jwt_issuer import key_purpose
-from caserver.state.lineage import lineage
-from caserver.state.model import CAState
+from caserver.server.authority.ca_keys import open_root_key
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.node import archive
+from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.stored.jwt_issuer import key_purpose
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.lineage import lineage
 from tests.testkit.builders.web_certs import Pair, client_context
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.traffic.callers import converse

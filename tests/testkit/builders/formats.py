@@ -1,9 +1,9 @@
 """Reads and opens CA configurations with the formats of all providers, as a server without an environment does."""
 
-from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
-from caserver.providers.registry import config_formats
-from caserver.providers.vault.factory import VaultFactory
-from caserver.state import configuration
+from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.server.providers.registry import config_formats
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.state.settings import configuration
 
 FORMATS = config_formats({}, None)
 

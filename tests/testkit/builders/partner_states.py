@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 
 from caserver.pki.jwt_key import JWTKey
-from caserver.state.commands import (
+from caserver.server.state.stored.commands import (
     AddJWTKeys,
     AddPartner,
     RaiseSequence,
@@ -14,8 +14,8 @@ from caserver.state.commands import (
     SetJWTSettings,
     SetPartnerServices,
 )
-from caserver.state.federation import Bundle, Confirmed, Endpoint, Partner, Remote
-from caserver.state.jwt_issuer import JWTIssuer, JWTSettings, SigningKey
+from caserver.server.state.stored.federation import Bundle, Confirmed, Endpoint, Partner, Remote
+from caserver.server.state.stored.jwt_issuer import JWTIssuer, JWTSettings, SigningKey
 
 DOMAINS = ("eu.example", "asia.example")
 REMOTE = Remote(("aa",), "id", ("ca:8501",), (("bb", 1),), 3, (b"lost",), 5, Confirmed(("cc",), ("k1",), ("dd",)))

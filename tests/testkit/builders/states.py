@@ -10,9 +10,12 @@ from hypothesis import strategies as st
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.state.apply import apply
-from caserver.state.codec import encode_state
-from caserver.state.commands import (
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.ledger import leaves
+from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.commands import (
     AbortChange,
     ActivateRoot,
     BeginChange,
@@ -44,10 +47,9 @@ from caserver.state.commands import (
     SetPendingKey,
     SetServiceGrant,
 )
-from caserver.state.ledger import leaves
-from caserver.state.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
-from caserver.state.login import Claim
-from caserver.state.model import (
+from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
+from caserver.server.state.stored.login import Claim
+from caserver.server.state.stored.model import (
     HOUR,
     CARoot,
     CAState,
@@ -62,9 +64,7 @@ from caserver.state.model import (
     Stolen,
     StoredConfiguration,
 )
-from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
-from caserver.state.sealed import Sealed
-from caserver.state.sealing import sealed_values
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders import acl_states, partner_states
 
 T = TypeVar("T")

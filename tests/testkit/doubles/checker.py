@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from caserver.authority.leaves.checks import answer
+from caserver.server.authority.leaves.checks import answer
 
 
 class FakeChecker:

@@ -14,13 +14,13 @@ from functools import cache
 
 from cryptography import x509
 
-from caserver.environment import Clock, PrivateKey
+from caserver.common.environment import Clock, PrivateKey
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.leaf_der import Issuer
-from caserver.providers.ports import (
+from caserver.server.providers.ports import (
     Backend,
     Health,
     Inspection,
@@ -31,10 +31,10 @@ from caserver.providers.ports import (
     SignedLeaf,
     SigningOrder,
 )
-from caserver.providers.vault import naming
-from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.state.configuration import CAConfiguration
-from caserver.state.model import CARoot, RootID
+from caserver.server.providers.vault import naming
+from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import CARoot, RootID
 from tests.testkit.builders.formats import FORMATS
 from tests.testkit.doubles.fakes import FakeFactory, SeededEntropy
 

@@ -20,7 +20,7 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 from msgspec.structs import replace
 
-from caserver.environment import Clock, SystemClock
+from caserver.common.environment import Clock, SystemClock
 from caserver.pki import effect_report
 from caserver.pki.certificates import LeafTemplate, describe
 from caserver.pki.csr import read_csr

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from caserver.errors import Unavailable
-from caserver.raft.ports import AddServer, ChangeAnswer, ChangeOutcome, NotCommitted, ServerChange, Verdict
-from caserver.raft.status import PeerStatus, RaftStatus
+from caserver.server.raft.ports import AddServer, ChangeAnswer, ChangeOutcome, NotCommitted, ServerChange, Verdict
+from caserver.server.raft.status import PeerStatus, RaftStatus
 from tests.testkit.doubles.fakes import FakeLog
 
 

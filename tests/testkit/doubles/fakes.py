@@ -19,11 +19,12 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
-from caserver.environment import CURVES, Clock, PrivateKey, release
+from caserver.common.environment import CURVES, Clock, PrivateKey, release
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, NotLeader
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.releases import Release
-from caserver.providers.ports import (
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.providers.ports import (
     Backend,
     Cleanup,
     Health,
@@ -35,14 +36,13 @@ from caserver.providers.ports import (
     SignedLeaf,
     SigningOrder,
 )
-from caserver.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
-from caserver.state.commands import Command
-from caserver.state.configuration import CAConfiguration
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import CARoot, CAState
-from caserver.state.results import Applied, Result
-from caserver.text.fields import Secret
+from caserver.server.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.commands import Command
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CARoot, CAState
+from caserver.server.state.stored.results import Applied, Result
 from tests.testkit.keys import private_key
 
 T = TypeVar("T")

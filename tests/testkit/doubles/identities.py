@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.model.bundles import Bundles, Partner
+from caserver.common.text.fields import Secret
 from caserver.pki.jwt_key import JWTKey
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.keys import key_pem
 

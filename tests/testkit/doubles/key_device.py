@@ -5,15 +5,15 @@ It shows all that a provider consists of. Nothing in ``caserver`` knows it.
 
 from datetime import timedelta
 
+from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.errors import InvalidConfig
 from caserver.pki import certificates
 from caserver.pki.keys import load_private_key, pkcs8_pem
 from caserver.pki.leaf_der import Issuer
-from caserver.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf
-from caserver.state.configuration import CAConfiguration
-from caserver.state.custody import Keeper
-from caserver.state.provider_settings import ProviderSettings
-from caserver.text.fields import REDACTED, Fields, Secret
+from caserver.server.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.settings.provider_settings import ProviderSettings
+from caserver.server.state.stored.custody import Keeper
 from tests.testkit.doubles.fakes import SeededEntropy
 
 PIN = "pin-4711"

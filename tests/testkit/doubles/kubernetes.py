@@ -20,7 +20,7 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
-from caserver.kubernetes.api import KubernetesError
+from caserver.host.signer.api import KubernetesError
 
 GROUP = "certificates.k8s.io"
 REQUESTS, BUNDLES = "podcertificaterequests", "clustertrustbundles"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from caserver.raft.storage import disk
+from caserver.server.raft.storage import disk
 
 
 class MemoryDisk(disk.MemoryDisk):

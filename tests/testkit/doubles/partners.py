@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.client.model.bundles import Partner
+from caserver.common.text.fields import Secret
 from caserver.pki import bundle_list, jws
 from caserver.pki.bundle_list import BundleList, ForeignBundle
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
-from caserver.text.fields import Secret
 from tests.testkit.builders.mesh import DATACENTER, LEAF_KEY
 from tests.testkit.doubles.fake_ca import FakeCA, Refusal
 from tests.testkit.keys import key_pem, private_key

@@ -3,11 +3,11 @@
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import is_ec, public_key_der
-from caserver.providers.pkcs11.factory import Pkcs11Factory
-from caserver.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Result, Sign
+from caserver.server.providers.pkcs11.factory import Pkcs11Factory
+from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Result, Sign
 from tests.testkit.doubles.fakes import SeededEntropy
 
 

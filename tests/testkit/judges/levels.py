@@ -21,20 +21,21 @@ from hypothesis import strategies as st
 from immutables import Map
 from msgspec import inspect
 
-from caserver.acl.permissions import Caller
-from caserver.node import frames
-from caserver.operations.request import Failure
-from caserver.operations.table import OPERATIONS
-from caserver.raft import messages
-from caserver.raft.entries import Configuration, Promotion
-from caserver.raft.storage.snapshot_file import Snapshot
-from caserver.state import codec, commands
-from caserver.state.apply import apply
-from caserver.state.expiry import unexpired
-from caserver.state.given_roots import given_roots
-from caserver.state.machine import CAStateMachine
-from caserver.state.model import CAState, KeyName, PendingKey, RootID, Stolen
-from caserver.state.results import Refused
+from caserver.server.acl.permissions import Caller
+from caserver.server.node import frames
+from caserver.server.operations.request import Failure
+from caserver.server.operations.table import OPERATIONS
+from caserver.server.raft import messages
+from caserver.server.raft.entries import Configuration, Promotion
+from caserver.server.raft.storage.snapshot_file import Snapshot
+from caserver.server.state.machine import codec
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.machine.given_roots import given_roots
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored import commands
+from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
+from caserver.server.state.stored.results import Refused
 from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"

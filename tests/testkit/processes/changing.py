@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from http import HTTPStatus
 
-from caserver.agent.daemon import EXIT_REFUSED
+from caserver.server.daemon.daemon import EXIT_REFUSED
 from tests.testkit.processes.cluster import HELD_FOR, Cluster, Node
 from tests.testkit.trials.torture_load import TortureLoad
 from tests.testkit.trials.torture_verdict import judge

@@ -22,7 +22,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-MODULES = ("caserver.config.agent_config", "caserver.agent.daemon", "caserver.node.channel")
+MODULES = ("caserver.server.config.agent_config", "caserver.server.daemon.daemon", "caserver.server.node.channel")
 PR_SET_PDEATHSIG = 1
 MESSAGE_MAX = 1 << 17  # bytes
 POLL = 0.01  # seconds between two checks whether a fork has ended; only its template can wait for it

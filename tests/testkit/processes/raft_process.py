@@ -12,12 +12,12 @@ import asyncio
 import sys
 from pathlib import Path
 
-from caserver.environment import SystemClock, SystemEntropy
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.errors import NotLeader
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.raft.ports import Committed, Leadership
-from caserver.raft.thread import RaftSettings, RaftThread
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import Committed, Leadership
+from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.testkit.rigs.raftlab import Register
 
 Thread = RaftThread[str, tuple[str, ...], int]

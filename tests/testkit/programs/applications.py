@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from caserver.cli import main
-from caserver.workload.files import roots_change
+from caserver.host.workload.files import roots_change
 from tests.testkit.manual import section
 from tests.testkit.processes.cluster import ANSWERS_WITHIN, LOOPBACK, MANAGEMENT, Node, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 from uuid import NAMESPACE_URL, uuid5
 
-from caserver.acl import permissions
+from caserver.server.acl import permissions
 from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, ROOT, Node
 from tests.testkit.programs.consul import consul_server
 

@@ -16,7 +16,7 @@ import requests
 import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.kubernetes.settings import SIGNER_NAME
+from caserver.host.signer.settings import SIGNER_NAME
 from tests.testkit.builders.pods import proven
 from tests.testkit.processes.cluster import (
     ENDS_WITHIN,

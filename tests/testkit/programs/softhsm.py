@@ -7,9 +7,9 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from caserver.config.device_settings import DeviceSettings
-from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
-from caserver.providers.pkcs11.process import ModuleProcesses
+from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.server.config.device_settings import DeviceSettings
+from caserver.server.providers.pkcs11.process import ModuleProcesses
 from tests.testkit.processes.cluster import Cluster
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
@@ -64,7 +64,7 @@ class SoftHSM:
         found = {}
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):  # it has ended
-                is_child = b"caserver.providers.pkcs11" in (process / "cmdline").read_bytes()
+                is_child = b".providers.pkcs11" in (process / "cmdline").read_bytes()
                 if is_child and str(self._faulty_module()) in (process / "maps").read_text():
                     found[int(process.name)] = int((process / "stat").read_text().rpartition(")")[2].split()[1])
         return found

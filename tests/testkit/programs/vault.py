@@ -12,16 +12,16 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 from msgspec.structs import replace
 
-from caserver.environment import SystemClock, SystemEntropy, ThreadWorkers
+from caserver.common.environment import SystemClock, SystemEntropy, ThreadWorkers
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import describe
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
-from caserver.providers.ports import Backend, Prepared, Provider, ProviderFactory, SigningOrder
-from caserver.providers.vault.factory import VaultFactory
-from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.state.configuration import CAConfiguration
-from caserver.state.model import CARoot, Effective, Index, RootID
-from caserver.text.fields import Secret
+from caserver.server.providers.ports import Backend, Prepared, Provider, ProviderFactory, SigningOrder
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import CARoot, Effective, Index, RootID
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN

@@ -8,18 +8,18 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from caserver.acl.bootstrap_secret import BootstrapSecret
-from caserver.agent.assembly import Server, assemble
-from caserver.api.documents.agent import Reloaded
-from caserver.config.acl_settings import ACLSettings
-from caserver.config.agent_config import AgentConfig
-from caserver.environment import Clock, Entropy, InlineWorkers, Workers
-from caserver.internode.keyring import Keyring
-from caserver.node.to_leader import Hop
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.ports import Providers
-from caserver.state.configuration import CAConfiguration
-from caserver.state.log import Log, Raft
+from caserver.common.environment import Clock, Entropy, InlineWorkers, Workers
+from caserver.server.acl.bootstrap_secret import BootstrapSecret
+from caserver.server.api.documents.agent import Reloaded
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.assembly import Server, assemble
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.to_leader import Hop
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.ports import Providers
+from caserver.server.state.log import Log, Raft
+from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.doubles.fake_raft import FakeRaft
 from tests.testkit.doubles.fakes import FakeReset
 

@@ -14,28 +14,28 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
-from caserver.acl.permissions import Caller
-from caserver.agent.assembly import Server
-from caserver.agent.supervision import Supervisor
-from caserver.authority.authority import Authority
-from caserver.config.acl_settings import ACLSettings
-from caserver.environment import Clock, DetachedWorkers, SystemClock, SystemEntropy
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.identity import NodeIdentity
-from caserver.internode.keyring import Keyring
-from caserver.node.channel import Channel
-from caserver.node.to_leader import LeaderClient
-from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves
-from caserver.operations.request import Answer, Request
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.ports import ProviderFactory
-from caserver.raft.ports import Leadership
-from caserver.raft.thread import RaftSettings, RaftThread
-from caserver.state.commands import Command
-from caserver.state.machine import CAStateMachine, can_wait
-from caserver.state.model import CAState
-from caserver.state.results import Result
-from caserver.text.fields import Secret
+from caserver.common.environment import Clock, DetachedWorkers, SystemClock, SystemEntropy
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.authority import Authority
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.daemon.assembly import Server
+from caserver.server.daemon.supervision import Supervisor
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.channel import Channel
+from caserver.server.node.to_leader import LeaderClient
+from caserver.server.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves
+from caserver.server.operations.request import Answer, Request
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.ports import ProviderFactory
+from caserver.server.raft.ports import Leadership
+from caserver.server.raft.thread import RaftSettings, RaftThread
+from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
+from caserver.server.state.stored.commands import Command
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Result
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import SkewedClock, timeout_by_sleep
 from tests.testkit.processes.cluster import HELD_FOR, LOOPBACK, free_ports, give_back

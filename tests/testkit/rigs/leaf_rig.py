@@ -10,19 +10,19 @@ from typing import Any, cast
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller, Permission
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, PermissionDenied
-from caserver.node.leaf_cache import CachedLeaf, LeafCache
-from caserver.node.leaf_requests import LeafRequests
-from caserver.node.overload import BURST, FULL, Overload
-from caserver.node.receipts import Receipts
-from caserver.operations.ca import ClientCSR, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients
-from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.spiffe import ServiceID
-from caserver.raft.ports import Leadership
-from caserver.state.model import CARoot, CAState, Index, RootID
-from caserver.state.sealed import Sealed
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller, Permission
+from caserver.server.node.leaf_cache import CachedLeaf, LeafCache
+from caserver.server.node.leaf_requests import LeafRequests
+from caserver.server.node.overload import BURST, FULL, Overload
+from caserver.server.node.receipts import Receipts
+from caserver.server.operations.ca import ClientCSR, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients
+from caserver.server.operations.request import Answer, Failure, Request
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.stored.model import CARoot, CAState, Index, RootID
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"

@@ -15,25 +15,32 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
-from caserver.acl.permissions import Caller
-from caserver.api.call import NodeView
-from caserver.authority.authority import Authority
-from caserver.authority.dispatch import Dispatcher
-from caserver.authority.leaves.checks import Checker
-from caserver.environment import InlineWorkers
-from caserver.internode.keyring import Keyring
-from caserver.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, PlannedRequest, SignLeaves
-from caserver.operations.request import Answer, Request
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import load_certificate, make_root, root_common_name, to_pem
 from caserver.pki.csr import make_csr
 from caserver.pki.proof import Cell, prove
 from caserver.pki.spiffe import ServiceID
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.ports import Providers
-from caserver.state.configuration import CAConfiguration
-from caserver.state.log import Log
-from caserver.state.model import CARoot, CAState
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.call import NodeView
+from caserver.server.authority.authority import Authority
+from caserver.server.authority.dispatch import Dispatcher
+from caserver.server.authority.leaves.checks import Checker
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.ca import (
+    ChangeConfiguration,
+    IssuedLeaf,
+    LeavesSigned,
+    Plan,
+    PlannedRequest,
+    SignLeaves,
+)
+from caserver.server.operations.request import Answer, Request
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.ports import Providers
+from caserver.server.state.log import Log
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle

@@ -8,17 +8,17 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from caserver.errors import Corrupt
-from caserver.internode.addresses import AddressBook, ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
-from caserver.raft import messages
-from caserver.raft.elections import Timing
-from caserver.raft.engine import Engine, Proposal
-from caserver.raft.entries import FIRST_INDEX, Entry
-from caserver.raft.messages import Message, Stage
-from caserver.raft.ports import ChangeOutcome, Disk, Outcome, Seals, ServerChange
-from caserver.raft.storage.journal import Journal, Owner
-from caserver.raft.storage.snapshot_file import SnapshotFile, encode
+from caserver.server.internode.addresses import AddressBook, ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft import messages
+from caserver.server.raft.elections import Timing
+from caserver.server.raft.engine import Engine, Proposal
+from caserver.server.raft.entries import FIRST_INDEX, Entry
+from caserver.server.raft.messages import Message, Stage
+from caserver.server.raft.ports import ChangeOutcome, Disk, Outcome, Seals, ServerChange
+from caserver.server.raft.storage.journal import Journal, Owner
+from caserver.server.raft.storage.snapshot_file import SnapshotFile, encode
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, SkewedClock
 from tests.testkit.doubles.memory_disk import MemoryDisk
 

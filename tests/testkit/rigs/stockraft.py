@@ -14,7 +14,7 @@ from pysyncobj.journal import Journal, MemoryJournal
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from caserver.raft import seam
+from caserver.server.raft import seam
 from tests.testkit.doubles.fakes import ManualClock
 
 COMMAND = b"\x00"

@@ -12,9 +12,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
-from caserver.acl.permissions import Caller
-from caserver.environment import Workers
-from caserver.node.leaf_cache import RENEWALS_MAX, LeafCache
+from caserver.common.environment import Workers
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.leaf_cache import RENEWALS_MAX, LeafCache
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.in_process import WITHIN, Member
 from tests.testkit.traffic.handshake import Proxy, shake

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from caserver.node.archive import read_meta
-from caserver.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.server.node.archive import read_meta
 from tests.testkit.builders.forgery import Forgery, forge
 from tests.testkit.manual import DOCS, blocks, page
 from tests.testkit.processes.bad_disk import fill_for_good

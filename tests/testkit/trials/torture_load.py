@@ -20,9 +20,9 @@ from typing import Any, Self
 
 import aiohttp
 
-from caserver.node.overload import FULL
 from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
+from caserver.server.node.overload import FULL
 from tests.testkit.judges.history import FOREVER, Kind, Operation
 from tests.testkit.judges.invariants import Witness
 from tests.testkit.keys import private_key

@@ -6,11 +6,11 @@ import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
 
-from caserver.internode.keyring import Keyring, decode_secret
-from caserver.raft.storage.disk import PosixDisk
-from caserver.raft.storage.recovery import Export, choose, export
-from caserver.state.ledger import leaves as recorded_leaves
-from caserver.state.machine import CAStateMachine
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.recovery import Export, choose, export
+from caserver.server.state.machine.ledger import leaves as recorded_leaves
+from caserver.server.state.machine.state_machine import CAStateMachine
 from tests.testkit.judges.history import Kind, Operation, check
 from tests.testkit.judges.invariants import check_invariants, serial_of, verifies
 from tests.testkit.processes.cluster import CONFIGURATION, Cluster, Node

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.auth_methods import KEYS_MAX, VALUE_MAX, check_claims, check_config, values_of
 from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
-from caserver.state.login import JWTConfig
+from caserver.server.acl.auth_methods import KEYS_MAX, VALUE_MAX, check_claims, check_config, values_of
+from caserver.server.state.stored.login import JWTConfig
 
 CLAIMS = {"a": ["x", {"b/c": 7}], "a/b": "y", "": {"": True}}
 

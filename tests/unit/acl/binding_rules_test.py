@@ -2,10 +2,10 @@
 
 import pytest
 
-from caserver.acl.binding_rules import check_rule, has_ambiguous_name, services_of
-from caserver.acl.selector import Values
 from caserver.errors import InvalidRequest
-from caserver.state.login import JWTConfig
+from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, services_of
+from caserver.server.acl.selector import Values
+from caserver.server.state.stored.login import JWTConfig
 from tests.testkit.builders.acl_states import binding_rule
 
 

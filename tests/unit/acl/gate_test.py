@@ -9,9 +9,11 @@ import pytest
 import structlog
 from msgspec.structs import replace
 
-from caserver.acl.bootstrap_secret import BootstrapSecret
-from caserver.acl.gate import HMAC_KEY_PURPOSE, Gate, TokenHasher, admit
-from caserver.acl.permissions import (
+from caserver.common.text.fields import Secret
+from caserver.errors import PermissionDenied, Unavailable
+from caserver.server.acl.bootstrap_secret import BootstrapSecret
+from caserver.server.acl.gate import HMAC_KEY_PURPOSE, Gate, TokenHasher, admit
+from caserver.server.acl.permissions import (
     ACL_MODE,
     MANAGEMENT,
     NODE_READ,
@@ -20,16 +22,22 @@ from caserver.acl.permissions import (
     Caller,
     Permission,
 )
-from caserver.acl.policy_text import parse_rules
-from caserver.acl.refusals import Refusals, log_refusal
-from caserver.config.acl_settings import ACLSettings
-from caserver.errors import PermissionDenied, Unavailable
-from caserver.internode.keyring import Keyring
-from caserver.state.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
-from caserver.state.commands import ACLInitialize, DeleteToken, Initialize, Reseal, SetACLMode, SetPolicy, SetToken
-from caserver.state.model import CAState
-from caserver.state.results import Applied
-from caserver.text.fields import Secret
+from caserver.server.acl.policy_text import parse_rules
+from caserver.server.acl.refusals import Refusals, log_refusal
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.keyring import Keyring
+from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
+from caserver.server.state.stored.commands import (
+    ACLInitialize,
+    DeleteToken,
+    Initialize,
+    Reseal,
+    SetACLMode,
+    SetPolicy,
+    SetToken,
+)
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Applied
 from tests.testkit.builders.acl_states import MANAGEMENT as BUILTIN
 from tests.testkit.builders.acl_states import policy, token
 from tests.testkit.builders.states import CLUSTER_ID, stored

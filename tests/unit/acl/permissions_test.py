@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.acl.permissions import (
+from caserver.errors import InvalidRequest
+from caserver.server.acl.permissions import (
     AGENT_READ,
     MANAGEMENT,
     NODE_READ,
@@ -19,9 +20,8 @@ from caserver.acl.permissions import (
     authorize,
     could_authorize,
 )
-from caserver.acl.policy_text import parse_rules
-from caserver.errors import InvalidRequest
-from caserver.state.acl import DENY, LIST, READ, WRITE, Grant
+from caserver.server.acl.policy_text import parse_rules
+from caserver.server.state.stored.acl import DENY, LIST, READ, WRITE, Grant
 
 SERVICE_READ = Permission(Resource.SERVICE, READ)
 

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import structlog
 from msgspec.structs import replace
 
-from caserver.acl.refusals import INTERVAL, KINDS_MAX, Refusal, Refusals, log_refusal
+from caserver.server.acl.refusals import INTERVAL, KINDS_MAX, Refusal, Refusals, log_refusal
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 ONE = Refusal("a1", "n1 10.0.0.1:5000", "SignLeaves", "service:write on web", "Permission denied")

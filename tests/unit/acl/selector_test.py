@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from caserver.acl.selector import Values, parse_selector
+from caserver.server.acl.selector import Values, parse_selector
 
 VALUES = Values({"service": "web", "my-sub": 'a"b'}, {"groups": ("dev", "ops"), "none": ()})
 

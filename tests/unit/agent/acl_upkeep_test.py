@@ -9,17 +9,17 @@ from typing import Any, Self, cast
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.acl.bootstrap_secret import FILE, BootstrapSecret
-from caserver.acl.permissions import Caller
-from caserver.agent.acl_upkeep import RESET_FILE, RETRY_AFTER, ACLUpkeep, ResetFile
-from caserver.config.acl_settings import ACLSettings
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import NoLeader
-from caserver.internode.keyring import Keyring
-from caserver.operations.acl import OfferACLMode
-from caserver.state.acl import ACLMode
-from caserver.state.commands import ACLBootstrap, ACLInitialize, Initialize, SetACLMode
-from caserver.text.fields import Secret
+from caserver.server.acl.bootstrap_secret import FILE, BootstrapSecret
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.daemon.acl_upkeep import RESET_FILE, RETRY_AFTER, ACLUpkeep, ResetFile
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.acl import OfferACLMode
+from caserver.server.state.stored.acl import ACLMode
+from caserver.server.state.stored.commands import ACLBootstrap, ACLInitialize, Initialize, SetACLMode
 from tests.testkit.builders.acl_states import MANAGEMENT, token
 from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle

@@ -7,19 +7,19 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.agent.backup_guard import READ_WITHIN, Contradicted, own_backups, since_beginning
-from caserver.agent.from_snapshot import begin_from_folder
-from caserver.config.snapshot_settings import SnapshotSettings
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import NotLeader
-from caserver.internode.keyring import Keyring
-from caserver.node.backup_files import Backup, BackupFiles, series_in
-from caserver.operations.ca import RotateRoot
-from caserver.raft.storage.data_dir import FIRST_STATE, MARKER_FILE
-from caserver.state.model import CAState
-from caserver.state.restore_apply import restored_state
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.snapshot_settings import SnapshotSettings
+from caserver.server.daemon.backup_guard import READ_WITHIN, Contradicted, own_backups, since_beginning
+from caserver.server.daemon.from_snapshot import begin_from_folder
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.backup_files import Backup, BackupFiles, series_in
+from caserver.server.operations.ca import RotateRoot
+from caserver.server.raft.storage.data_dir import FIRST_STATE, MARKER_FILE
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.model import CAState
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.rigs.assembled import agent_settings
 from tests.testkit.rigs.nodes import DAY, KEYRING

@@ -8,23 +8,23 @@ from dataclasses import dataclass
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.agent.assembly import Server
-from caserver.agent.supervision import Supervisor
-from caserver.client.files import DRAFT
-from caserver.config.acl_settings import ACLSettings
-from caserver.config.agent_config import AgentConfig
-from caserver.config.snapshot_settings import SnapshotSettings
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.files import DRAFT
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.internode.keyring import Keyring
-from caserver.node import archive
-from caserver.node.backup_files import BackupFiles
-from caserver.node.snapshots import verify
-from caserver.operations.ca import ChangeDenial, DistrustRoot, MakeCSR, RotateRoot, SignLeaves, WithdrawRoot
-from caserver.state.acl import Token
-from caserver.state.codec import decode_state
-from caserver.state.commands import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.snapshot_settings import SnapshotSettings
+from caserver.server.daemon.assembly import Server
+from caserver.server.daemon.supervision import Supervisor
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.node.backup_files import BackupFiles
+from caserver.server.node.snapshots import verify
+from caserver.server.operations.ca import ChangeDenial, DistrustRoot, MakeCSR, RotateRoot, SignLeaves, WithdrawRoot
+from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.stored.acl import Token
+from caserver.server.state.stored.commands import (
     AddPartner,
     BeginRevocation,
     DeleteHost,
@@ -33,10 +33,10 @@ from caserver.state.commands import (
     SetHost,
     SetToken,
 )
-from caserver.state.federation import Bundle, Endpoint, Partner
-from caserver.state.login import HOST_METHOD, Host
-from caserver.state.model import Stolen
-from caserver.state.results import Applied
+from caserver.server.state.stored.federation import Bundle, Endpoint, Partner
+from caserver.server.state.stored.login import HOST_METHOD, Host
+from caserver.server.state.stored.model import Stolen
+from caserver.server.state.stored.results import Applied
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.rigs.assembled import agent_settings, assembled

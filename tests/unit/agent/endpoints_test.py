@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from caserver.agent import endpoints
-from caserver.config.agent_config import AgentConfig
+from caserver.common.net.unix_socket import UnixSocket
 from caserver.errors import Misdirected
-from caserver.net.unix_socket import UnixSocket
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon import endpoints
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.rigs.nodes import KEYRING
 

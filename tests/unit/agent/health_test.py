@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.agent.health import LEADERLESS_MAX, STALLED_AFTER, UNLISTED_FOR, Health, Validity
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
-from caserver.operations.ca import Expiry
-from caserver.state.commands import Initialize
+from caserver.server.daemon.health import LEADERLESS_MAX, STALLED_AFTER, UNLISTED_FOR, Health, Validity
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.ca import Expiry
+from caserver.server.state.stored.commands import Initialize
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fake_raft import FakeRaft
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle

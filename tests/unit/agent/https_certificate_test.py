@@ -12,15 +12,15 @@ from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 from structlog.testing import capture_logs
 
-from caserver.agent.reloading import TLS_CHECK, Reloading
-from caserver.environment import InlineWorkers, SystemEntropy
+from caserver.common.environment import InlineWorkers, SystemEntropy
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.internode.https_ca import HttpsCA
-from caserver.internode.identity import NodeIdentity
-from caserver.internode.keyring import Keyring
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.tls import client_context, server_context
-from caserver.text.fields import Secret
+from caserver.server.daemon.reloading import TLS_CHECK, Reloading
+from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.keyring import Keyring
 from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.agent.own_secret import SECRET_FILE, own_secret
 from caserver.errors import Corrupt
-from caserver.raft.storage.disk import PosixDisk
+from caserver.server.daemon.own_secret import SECRET_FILE, own_secret
+from caserver.server.raft.storage.disk import PosixDisk
 from tests.testkit.doubles.fakes import SeededEntropy
 
 

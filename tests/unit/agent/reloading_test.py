@@ -9,14 +9,14 @@ import pytest
 from msgspec import structs
 from structlog.testing import capture_logs
 
-from caserver.agent.endpoints import Endpoints
-from caserver.agent.reloading import Reloading
-from caserver.api.documents.agent import KeptSetting, Reloaded
-from caserver.config.acl_settings import ACLSettings
-from caserver.config.agent_config import AgentConfig
-from caserver.environment import InlineWorkers, SystemClock
+from caserver.common.environment import InlineWorkers, SystemClock
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ReloadFailed
-from caserver.text.fields import Secret
+from caserver.server.api.documents.agent import KeptSetting, Reloaded
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.endpoints import Endpoints
+from caserver.server.daemon.reloading import Reloading
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.rigs.nodes import KEYRING

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 import structlog.testing
 
-from caserver.agent.supervision import Supervisor
+from caserver.server.daemon.supervision import Supervisor
 
 
 async def ends() -> None:

@@ -7,16 +7,16 @@ from dataclasses import replace
 
 import pytest
 
-from caserver.api.call import BODIES_MAX, BlockedQueries, Body, BodyCache, Call, NodeView
-from caserver.api.documents.servers import Readiness
-from caserver.api.freshness import block, fresh_state, metadata, wait_time
-from caserver.api.options import Options, parse
-from caserver.api.shared_waits import SharedWaits
 from caserver.errors import Unavailable
-from caserver.operations.cluster import ReadAt, ReadIndex
-from caserver.raft.ports import Leadership
-from caserver.state.lifecycle import roots_index
-from caserver.state.model import CAState, Index
+from caserver.server.api.call import BODIES_MAX, BlockedQueries, Body, BodyCache, Call, NodeView
+from caserver.server.api.documents.servers import Readiness
+from caserver.server.api.freshness import block, fresh_state, metadata, wait_time
+from caserver.server.api.options import Options, parse
+from caserver.server.api.shared_waits import SharedWaits
+from caserver.server.operations.cluster import ReadAt, ReadIndex
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.stored.model import CAState, Index
+from caserver.server.state.views.lifecycle import roots_index
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 
 

@@ -1,9 +1,9 @@
 import pytest
 from multidict import CIMultiDict
 
-from caserver.api.options import Options, parse, token_of
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidQuery
-from caserver.text.fields import Secret
+from caserver.server.api.options import Options, parse, token_of
 
 
 def options(query: str = "", **headers: str) -> Options:

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import ExitStack
 from math import inf
 
-from caserver.api.signs import Signs, Waiter
+from caserver.server.api.signs import Signs, Waiter
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 

@@ -16,17 +16,18 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from caserver.acl.permissions import Caller
-from caserver.acl.refusals import Refusal
-from caserver.api.documents.login import AuthMethodAnswer
-from caserver.audit.audit import Audit, Execute
-from caserver.audit.changes import ROUTINE, described
-from caserver.audit.file import AuditFile
-from caserver.audit.recent import RecentEvents
-from caserver.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
-from caserver.environment import InlineWorkers, SystemClock, ThreadWorkers
+from caserver.common.environment import InlineWorkers, SystemClock, ThreadWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import CommitFailed, Unavailable
-from caserver.operations.ca import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.acl.refusals import Refusal
+from caserver.server.api.documents.login import AuthMethodAnswer
+from caserver.server.audit.audit import Audit, Execute
+from caserver.server.audit.changes import ROUTINE, described
+from caserver.server.audit.file import AuditFile
+from caserver.server.audit.recent import RecentEvents
+from caserver.server.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
+from caserver.server.operations.ca import (
     ChangeConfiguration,
     IssuedLeaf,
     LeavesSigned,
@@ -35,16 +36,23 @@ from caserver.operations.ca import (
     SignLeaves,
     Terms,
 )
-from caserver.operations.cluster import LeadershipMoved
-from caserver.operations.jwts import JWTSigned, SignJWT
-from caserver.operations.pods import PodKey, SignForPods
-from caserver.operations.request import Answer, Request
-from caserver.state.acl import ACLMode, ACLState
-from caserver.state.apply import apply
-from caserver.state.commands import AddPartner, BeginChange, Command, DeleteToken, SetACLMode, SetAuthMethod, SetDenied
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.model import CAState
-from caserver.text.fields import Secret
+from caserver.server.operations.cluster import LeadershipMoved
+from caserver.server.operations.jwts import JWTSigned, SignJWT
+from caserver.server.operations.pods import PodKey, SignForPods
+from caserver.server.operations.request import Answer, Request
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.stored.acl import ACLMode, ACLState
+from caserver.server.state.stored.commands import (
+    AddPartner,
+    BeginChange,
+    Command,
+    DeleteToken,
+    SetACLMode,
+    SetAuthMethod,
+    SetDenied,
+)
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method
 from tests.testkit.builders.partner_states import partner

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from caserver.audit.chain import record
-from caserver.audit.file import AuditFile
-from caserver.audit.verification import gaps, judge, last_lines
 from caserver.cli import main
-from caserver.config.audit_settings import STDOUT
-from caserver.internode.keyring import Keyring
+from caserver.server.audit.chain import record
+from caserver.server.audit.file import AuditFile
+from caserver.server.audit.verification import gaps, judge, last_lines
+from caserver.server.config.audit_settings import STDOUT
+from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.resource_limits import files_limited_to
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from caserver.acl.permissions import Caller
-from caserver.acl.refusals import Refusal
-from caserver.audit.recent import KEPT, RecentEvents
-from caserver.operations.cluster import AuditRead, ReadAudit, RecentEvent
+from caserver.server.acl.permissions import Caller
+from caserver.server.acl.refusals import Refusal
+from caserver.server.audit.recent import KEPT, RecentEvents
+from caserver.server.operations.cluster import AuditRead, ReadAudit, RecentEvent
 from tests.testkit.doubles.fakes import ManualClock
 
 WHO = {"accessor": "a-1", "address": "10.0.0.5:4711", "through": "ca2"}

@@ -6,15 +6,15 @@ from typing import Any
 import pytest
 import structlog
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import ConnectDisabled, InvalidConfig, NotInitialized, NotLeader, ProviderUnavailable
-from caserver.internode.keyring import Keyring
-from caserver.operations.ca import ChangeConfiguration, SignLeaves
-from caserver.operations.cluster import ReadAt, ReadIndex
-from caserver.operations.request import Request
 from caserver.pki.certificates import describe
-from caserver.state.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.ca import ChangeConfiguration, SignLeaves
+from caserver.server.operations.cluster import ReadAt, ReadIndex
+from caserver.server.operations.request import Request
+from caserver.server.state.stored.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.keys import key_pem

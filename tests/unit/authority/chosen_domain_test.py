@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from caserver.acl.permissions import Caller
 from caserver.errors import InvalidConfig
-from caserver.internode.releases import Release
-from caserver.operations.ca import SignLeaves
 from caserver.pki.certificates import describe, load_certificate
-from caserver.providers.builtin.factory import initial_root_faults
-from caserver.state.settings import not_in_force
+from caserver.server.acl.permissions import Caller
+from caserver.server.internode.releases import Release
+from caserver.server.operations.ca import SignLeaves
+from caserver.server.providers.builtin.factory import initial_root_faults
+from caserver.server.state.settings.comparison import not_in_force
 from tests.testkit.builders.formats import open_stored, parse_initial
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.rigs.nodes import (

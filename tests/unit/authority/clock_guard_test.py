@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.acl.permissions import Caller
-from caserver.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.errors import CommitUnknown, Unavailable
-from caserver.operations.cluster import ReadAt, ReadIndex
-from caserver.state.commands import ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.clock_guard import CHECK_EVERY, ClockGuard
+from caserver.server.operations.cluster import ReadAt, ReadIndex
+from caserver.server.state.stored.commands import ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.rigs.nodes import DAY, build_node, leading_node, operator_root, running
 

@@ -4,22 +4,29 @@ from typing import Any
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.authority.cluster_servers import ClusterServers, servers
-from caserver.authority.dispatch import Dispatcher
-from caserver.config.acl_settings import ACLSettings
 from caserver.errors import InvalidRequest, NotLeader, RateLimited, Unavailable
-from caserver.internode.keyring import Keyring
-from caserver.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves, Terms
-from caserver.operations.cluster import LeadershipMoved, ReadAt, ReadIndex, ReadServers, ServersRead, TransferLeadership
-from caserver.operations.jwts import JWTSigned, SignJWT
-from caserver.operations.pods import PodKey, SignForPods
-from caserver.operations.request import Answer, Failure, Request, Signs
-from caserver.operations.table import OPERATIONS, Handlers
-from caserver.raft.ports import Leadership
-from caserver.raft.status import PeerStatus, RaftStatus
-from caserver.state.commands import RaiseLevel
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.cluster_servers import ClusterServers, servers
+from caserver.server.authority.dispatch import Dispatcher
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves, Terms
+from caserver.server.operations.cluster import (
+    LeadershipMoved,
+    ReadAt,
+    ReadIndex,
+    ReadServers,
+    ServersRead,
+    TransferLeadership,
+)
+from caserver.server.operations.jwts import JWTSigned, SignJWT
+from caserver.server.operations.pods import PodKey, SignForPods
+from caserver.server.operations.request import Answer, Failure, Request, Signs
+from caserver.server.operations.table import OPERATIONS, Handlers
+from caserver.server.raft.ports import Leadership
+from caserver.server.raft.status import PeerStatus, RaftStatus
+from caserver.server.state.stored.commands import RaiseLevel
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.doubles.fake_raft import FakeRaft
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.rigs.assembled import OFF, agent_settings, assembled

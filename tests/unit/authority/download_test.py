@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from caserver.authority.download import SET_MAX, fetch, proxy_for, redirected
+from caserver.server.authority.download import SET_MAX, fetch, proxy_for, redirected
 from tests.testkit.builders.web_certs import WebCA
 
 

@@ -10,11 +10,14 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.acl.permissions import Caller
-from caserver.authority.exclusive_tasks import PROVIDER_TIMEOUT
-from caserver.authority.rotation.rotation import ABORTED_CLEANUP_AFTER
+from caserver.common.text.fields import Secret
 from caserver.errors import CSRRequired, InvalidConfig, NotLeader, ProviderRefused, ProviderUnavailable
-from caserver.operations.ca import (
+from caserver.pki.certificates import describe
+from caserver.pki.keys import public_key_der
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.exclusive_tasks import PROVIDER_TIMEOUT
+from caserver.server.authority.rotation.rotation import ABORTED_CLEANUP_AFTER
+from caserver.server.operations.ca import (
     DROP_AFTER,
     ChangeConfiguration,
     IssuedLeaf,
@@ -24,13 +27,16 @@ from caserver.operations.ca import (
     SignForClients,
     SignLeaves,
 )
-from caserver.pki.certificates import describe
-from caserver.pki.keys import public_key_der
-from caserver.state.codec import encode_state
-from caserver.state.commands import ActivateRoot, BeginChange, RecordSerials, SetConfiguration, SetIntermediate
-from caserver.state.ledger import leaves as recorded_leaves
-from caserver.state.model import HOUR, Index
-from caserver.text.fields import Secret
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.ledger import leaves as recorded_leaves
+from caserver.server.state.stored.commands import (
+    ActivateRoot,
+    BeginChange,
+    RecordSerials,
+    SetConfiguration,
+    SetIntermediate,
+)
+from caserver.server.state.stored.model import HOUR, Index
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.states import restores
 from tests.testkit.doubles.external import FakeVault

@@ -7,13 +7,13 @@ import json
 
 import pytest
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidConfig, NotInitialized, ProviderUnavailable
-from caserver.internode.releases import Release
-from caserver.operations.ca import ChangeConfiguration
-from caserver.state.commands import Initialize
-from caserver.state.configuration import CAConfiguration
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.internode.releases import Release
+from caserver.server.operations.ca import ChangeConfiguration
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.commands import Initialize
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle

@@ -7,16 +7,16 @@ from types import SimpleNamespace
 import pytest
 import pytest_asyncio
 
-from caserver.acl.permissions import Caller
-from caserver.agent.assembly import Server
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderUnavailable
-from caserver.node import frames
-from caserver.operations.ca import ChangeConfiguration, DistrustRoot, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.pkcs11.jobs import Create
-from caserver.state.commands import IssueLeaves
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.daemon.assembly import Server
+from caserver.server.node import frames
+from caserver.server.operations.ca import ChangeConfiguration, DistrustRoot, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.pkcs11.jobs import Create
+from caserver.server.state.stored.commands import IssueLeaves
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.token import MemoryModule, MemoryToken

@@ -5,22 +5,22 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.gate import DENIED, UNKNOWN_TOKEN, TokenHasher
-from caserver.acl.permissions import MANAGEMENT_RULES, Caller
-from caserver.acl.policy_text import parse_rules
-from caserver.authority.ca_keys import CAKeys
-from caserver.authority.initialization import Initialization
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied
-from caserver.operations import ca
-from caserver.operations.cluster import CommitRestore
-from caserver.operations.request import CHANGE_TIMEOUT
-from caserver.operations.table import OPERATIONS
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.state.acl import MANAGEMENT_ID, ACLMode
-from caserver.state.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
-from caserver.state.model import Stolen
-from caserver.text.fields import Secret
+from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, TokenHasher
+from caserver.server.acl.permissions import MANAGEMENT_RULES, Caller
+from caserver.server.acl.policy_text import parse_rules
+from caserver.server.authority.ca_keys import CAKeys
+from caserver.server.authority.initialization import Initialization
+from caserver.server.operations import ca
+from caserver.server.operations.cluster import CommitRestore
+from caserver.server.operations.request import CHANGE_TIMEOUT
+from caserver.server.operations.table import OPERATIONS
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.state.stored.acl import MANAGEMENT_ID, ACLMode
+from caserver.server.state.stored.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
+from caserver.server.state.stored.model import Stolen
 from tests.testkit.builders.acl_states import MANAGEMENT, token
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.rigs.nodes import KEYRING, active, initial_configuration, leading_node

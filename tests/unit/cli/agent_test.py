@@ -14,8 +14,8 @@ from caserver.cli import VERBS, main
 from caserver.cli.agent import load, load_to_run
 from caserver.cli.flags import Parsed
 from caserver.errors import InvalidConfig
-from caserver.internode.keyring import decode_secret
-from caserver.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.keys.keyring import decode_secret
+from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, operator_root
 from tests.testkit.rigs.raftlab import KEYRING

@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.cli import main
-from caserver.internode.keyring import Keyring
-from caserver.raft.storage.data_dir import MARKER_FILE, Marker
-from caserver.raft.storage.disk import PosixDisk
-from caserver.state.commands import Initialize
-from caserver.state.machine import CAStateMachine
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.commands import Initialize
 from tests.testkit.builders.states import stored
 from tests.testkit.rigs.raftlab import open_journal
 

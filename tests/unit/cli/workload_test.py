@@ -6,8 +6,8 @@ import pytest
 
 from caserver.cli import workload
 from caserver.cli.flags import UsageError
-from caserver.text.fields import Secret
-from caserver.workload.settings import Settings, Workload
+from caserver.common.text.fields import Secret
+from caserver.host.workload.settings import Settings, Workload
 
 COMMAND = workload.COMMANDS[0]
 

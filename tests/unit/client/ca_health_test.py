@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from caserver.agent.health import STALLED_AFTER
 from caserver.client.ca_health import check_expiry, check_problems, check_servers
+from caserver.server.daemon.health import STALLED_AFTER
 
 OURS = "Set a new Token: caserver connect ca set-config"
 

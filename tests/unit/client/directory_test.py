@@ -18,10 +18,10 @@ from caserver.client import ClientError, Identity
 from caserver.client.directory import SIZE_MAX, Directory
 from caserver.client.leaf import TrustBundle
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.host.workload.files import write_files
+from caserver.host.workload.settings import Workload
 from caserver.pki import keys
 from caserver.pki.certificates import make_root
-from caserver.workload.files import write_files
-from caserver.workload.settings import Workload
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.keys import key_pem, private_key

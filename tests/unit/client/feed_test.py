@@ -13,8 +13,8 @@ from caserver.client.feed import THREADS, Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import FixedToken, Servers
 from caserver.client.trust import fingerprint
-from caserver.environment import Clock, SystemClock
-from caserver.text.fields import Secret
+from caserver.common.environment import Clock, SystemClock
+from caserver.common.text.fields import Secret
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy

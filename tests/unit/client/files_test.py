@@ -1,6 +1,6 @@
 """A file is replaced whole, and no other file of the user changes."""
 
-from caserver.client.files import replacing
+from caserver.common.files import replacing
 
 
 def test_a_file_of_the_user_with_a_similar_name_stays(tmp_path):

@@ -20,11 +20,11 @@ from msgspec.structs import replace
 from caserver.client import ClientError, Identity
 from caserver.client.identity import CONTEXT_SECONDS, PeerContext
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.common.text.fields import Secret
+from caserver.host.workload.attestation import ServedSocket, of_everyone
+from caserver.host.workload.grpc_server import serve
 from caserver.pki import tls
-from caserver.text.fields import Secret
-from caserver.workload.attestation import ServedSocket, of_everyone
-from caserver.workload.grpc_server import serve
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.fake_ca import SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from caserver.client import ClientError, Secret
 from caserver.client.join_file import read_join
-from caserver.client.join_string import JoinString, is_server, parse_join
+from caserver.common.join_string import JoinString, is_server, parse_join
 
 SECRET = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
 JOIN = JoinString(

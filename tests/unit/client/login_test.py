@@ -14,7 +14,7 @@ import pytest
 
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.login import AuthMethodLogin, HostLogin, Login
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 LIFE = 3600

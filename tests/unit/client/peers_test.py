@@ -16,12 +16,12 @@ from caserver.client.directory import Directory
 from caserver.client.leaf import Identities
 from caserver.client.model.bundles import Bundles
 from caserver.client.workload_api import WorkloadAPI
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.host.workload.attestation import ServedSocket, of_everyone
+from caserver.host.workload.files import write_files
+from caserver.host.workload.grpc_server import serve
+from caserver.host.workload.settings import Workload
 from caserver.pki import tls
-from caserver.workload.attestation import ServedSocket, of_everyone
-from caserver.workload.files import write_files
-from caserver.workload.grpc_server import serve
-from caserver.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import private_key

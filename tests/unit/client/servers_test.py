@@ -12,7 +12,7 @@ import pytest
 from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
 from caserver.client.runtime import Runtime
 from caserver.client.servers import FixedToken, Servers, TokenFile
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.scripted import scripted_server

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.acl_settings import ACLSettings
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.config.acl_settings import ACLSettings
 from tests.unit.config.agent_config_test import SINGLE, faults, load
 
 

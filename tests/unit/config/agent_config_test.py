@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.agent_config import KEYS, AgentConfig, ConnectSettings
-from caserver.config.consul_keys import IGNORED
-from caserver.config.listeners import Limits, Ports
-from caserver.config.servers import Peer
-from caserver.config.sources import excess_mode
+from caserver.common.settings.sources import excess_mode
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.providers.vault.settings import VaultLocal
-from caserver.text.fields import Secret
+from caserver.server.config.agent_config import KEYS, AgentConfig, ConnectSettings
+from caserver.server.config.consul_keys import IGNORED
+from caserver.server.config.listeners import Limits, Ports
+from caserver.server.config.servers import Peer
+from caserver.server.providers.vault.settings import VaultLocal
 from tests.testkit.builders.formats import parse_initial
 
 ROOT = Path(__file__).resolve().parents[3]

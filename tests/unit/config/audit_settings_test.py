@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from caserver.config.agent_config import AgentConfig
-from caserver.config.audit_settings import AuditSettings
 from caserver.errors import InvalidConfig
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.audit_settings import AuditSettings
 
 
 def read(text: str) -> AgentConfig:

@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.device_settings import DeviceSettings
+from caserver.server.config.device_settings import DeviceSettings
 from tests.unit.config.agent_config_test import SINGLE, faults, load
 
 DEVICE = {"module": "/opt/vendor/lib.so", "token": "mesh", "pin_file": "/etc/caserver/pin"}

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.config import document
-from caserver.config.document import Document, parse_hcl, parse_json
+from caserver.common.settings import document
+from caserver.common.settings.document import Document, parse_hcl, parse_json
 
 PEM = "-----BEGIN CERTIFICATE-----\nMIIB+/==\nAAAA\n-----END CERTIFICATE-----\n"
 

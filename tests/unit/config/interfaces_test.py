@@ -4,7 +4,7 @@ import ipaddress
 
 import pytest
 
-from caserver.config.interfaces import Interface, expand, local_interfaces
+from caserver.server.config.interfaces import Interface, expand, local_interfaces
 
 
 def interface(name: str, address: str, *, default: bool = False) -> Interface:

@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 from msgspec.structs import replace
 
-from caserver.config.listener_tls import read_certificate
-from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
 from caserver.pki.tls import TLS12, TLS13, client_context, peer_uri
+from caserver.server.config.listener_tls import read_certificate
+from caserver.server.config.tls_settings import TLSFiles
 from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 from tests.unit.pki.tls_test import KEY, LEAF, OTHER_ROOT, ROOT, WEB, connected

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.net.unix_socket import UnixSocket
+from caserver.common.net.unix_socket import UnixSocket
 from tests.unit.config.agent_config_test import CLUSTER, SINGLE, faults, load
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.agent_config import AgentConfig
 from caserver.errors import InvalidConfig
+from caserver.server.config.agent_config import AgentConfig
 
 
 @pytest.fixture

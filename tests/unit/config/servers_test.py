@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
 from tests.unit.config.agent_config_test import CLUSTER, OTHER_SECRET, SECRET, SINGLE, faults, load
 
 

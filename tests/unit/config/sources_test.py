@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from caserver.client.client import ClientSettings
-from caserver.config.agent_config import AgentConfig
-from caserver.workload.settings import read_settings
+from caserver.host.workload.settings import read_settings
+from caserver.server.config.agent_config import AgentConfig
 from tests.unit.config.agent_config_test import OTHER_SECRET, SECRET, SINGLE, TOKEN, faults, load
 
 SERVER = {**SINGLE, "cluster_secret": SECRET}  # causes no warning

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.config.agent_config import AgentConfig
-from caserver.config.tls_settings import TLSFiles
 from caserver.errors import InvalidConfig
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.tls_settings import TLSFiles
 from tests.unit.config.agent_config_test import SINGLE, faults, load
 
 

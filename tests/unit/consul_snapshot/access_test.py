@@ -4,11 +4,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.config.acl_settings import ACLSettings
-from caserver.node import archive
-from caserver.state.acl import ServiceIdentity
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.node import archive
+from caserver.server.state.stored.acl import ServiceIdentity
 from tests.testkit.builders.states import restores
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.programs.consul_tokens import ASKED, KEPT, LEFT_OUT, SNAPSHOT, secret_of, stored_verdicts

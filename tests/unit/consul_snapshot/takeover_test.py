@@ -11,21 +11,21 @@ from datetime import UTC, datetime
 import msgpack
 import pytest
 
-from caserver.acl.gate import TokenHasher
-from caserver.authority.rotation.barred_roots import require_not_barred
 from caserver.cli import main
-from caserver.consul_snapshot.records import RECORD_MAX, VALUE_MAX, Records
-from caserver.consul_snapshot.takeover import Takeover
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.internode.keyring import Keyring
-from caserver.node import archive
 from caserver.pki.certificates import describe
-from caserver.providers.registry import config_formats
-from caserver.state.acl import ANONYMOUS_ID, ServiceIdentity
-from caserver.state.codec import encode_state
-from caserver.state.expiry import kept_until
-from caserver.state.sealing import sealed_values
-from caserver.text.fields import Secret
+from caserver.server.acl.gate import TokenHasher
+from caserver.server.authority.rotation.barred_roots import require_not_barred
+from caserver.server.imports.consul.records import RECORD_MAX, VALUE_MAX, Records
+from caserver.server.imports.consul.takeover import Takeover
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.providers.registry import config_formats
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.expiry import kept_until
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.acl import ANONYMOUS_ID, ServiceIdentity
 from tests.testkit.builders.acl_states import check_derived
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.leaks import ANY_KEY, leaks

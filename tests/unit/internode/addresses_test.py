@@ -1,4 +1,4 @@
-from caserver.internode.addresses import AddressBook, ServerAddress
+from caserver.server.internode.addresses import AddressBook, ServerAddress
 
 BLOCK, HELLO, LOG = (ServerAddress(host, 8300, 8303) for host in ("block", "hello", "log"))
 

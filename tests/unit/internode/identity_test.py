@@ -6,12 +6,12 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from caserver.internode.identity import NodeIdentity, certified_name, node_uri
-from caserver.internode.keyring import Keyring
 from caserver.pki import tls
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import public_key_der
 from caserver.pki.leaf_der import Issuer
+from caserver.server.internode.identity import NodeIdentity, certified_name, node_uri
+from caserver.server.keys.keyring import Keyring
 from tests.testkit.builders.mesh import root
 from tests.testkit.keys import private_key
 

@@ -4,9 +4,9 @@ import json
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.internode.https_ca import HttpsCA
-from caserver.internode.keyring import Keyring, decode_secret
-from caserver.state.sealed import Sealed, sealed_key_id
+from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.state.stored.sealed import Sealed, sealed_key_id
 
 OLD, NEW = bytes(32), bytes([1]) * 32
 NONCE = bytes(12)

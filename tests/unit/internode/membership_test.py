@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.internode.membership import (
+from caserver.server.internode.membership import (
     FIRST_FRAMES,
     HELLO_BYTES_MAX,
     PROTOCOL,
@@ -15,7 +15,7 @@ from caserver.internode.membership import (
     generation_number,
     names_digest,
 )
-from caserver.state.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 
 NAMES = ("n1", "n2", "n3")
 CLUSTER, OTHER = "11111111-0000-4000-8000-000000000000", "22222222-0000-4000-8000-000000000000"

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from caserver.kubernetes.objects import Pod
+from caserver.host.signer.objects import Pod
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caserver.cli import main
+from caserver.common.text.fields import Fields
 from caserver.errors import InvalidConfig
-from caserver.kubernetes.rules import NoService, read_rules
-from caserver.kubernetes.settings import read_settings
-from caserver.text.fields import Fields
+from caserver.host.signer.rules import NoService, read_rules
+from caserver.host.signer.settings import read_settings
 
 IN_POD = {"KUBERNETES_SERVICE_HOST": "fd00::1", "KUBERNETES_SERVICE_PORT": "6443"}
 SERVERS = 'servers = ["https://caserver:8501"]\n'

@@ -11,16 +11,16 @@ from itertools import permutations
 import pytest
 
 from caserver.cli import main
-from caserver.config.acl_settings import ACLSettings
 from caserver.errors import Corrupt
-from caserver.internode.keyring import Keyring
-from caserver.legacy.migration import KEPT, any_export, migrate
-from caserver.legacy.replay import replay
-from caserver.node import archive
-from caserver.raft.storage import recovery
-from caserver.raft.storage.data_dir import DataDir
-from caserver.state.codec import decode_state
-from caserver.state.machine import CAStateMachine
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.imports.first_release.migration import KEPT, any_export, migrate
+from caserver.server.imports.first_release.replay import replay
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.raft.storage import recovery
+from caserver.server.raft.storage.data_dir import DataDir
+from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.machine.state_machine import CAStateMachine
 from tests.releases.samples import FIRST_CLUSTER as CLUSTER
 from tests.releases.samples import FIRST_SINGLE as SINGLE
 from tests.testkit.doubles.memory_disk import MemoryDisk

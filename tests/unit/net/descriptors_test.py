@@ -2,7 +2,7 @@ import resource
 
 import pytest
 
-from caserver.net.descriptors import PUBLIC_MAX, Shares, files_for, raise_limit
+from caserver.common.net.descriptors import PUBLIC_MAX, Shares, files_for, raise_limit
 
 
 def test_the_limit_is_raised_to_the_maximum() -> None:

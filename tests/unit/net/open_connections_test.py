@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from caserver.net.open_connections import OpenConnections, client_address
+from caserver.common.net.open_connections import OpenConnections, client_address
 
 
 def opened(*connections: str) -> OpenConnections[str]:

@@ -1,6 +1,6 @@
 """One log line of each kind in a minute."""
 
-from caserver.net.throttle import KINDS_MAX, Throttle
+from caserver.common.net.throttle import KINDS_MAX, Throttle
 
 
 def test_a_kind_is_allowed_once_a_minute_however_often_it_occurs() -> None:

@@ -18,11 +18,11 @@ from pathlib import Path
 import pytest
 
 from caserver.errors import InvalidArchive
-from caserver.internode.keyring import Keyring
-from caserver.node import archive
-from caserver.node.archive import Making, Meta, Server, read, read_meta
-from caserver.node.snapshots import verify
-from caserver.state.sealed import Sealed
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.node.archive import Making, Meta, Server, read, read_meta
+from caserver.server.node.snapshots import verify
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.seeds import seeded
 
 NOW = datetime(2026, 11, 23, 12, 0, 0, 250_000, tzinfo=UTC)

@@ -6,22 +6,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
-from caserver.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
-from caserver.operations import acl, ca, cluster, federation, grants, jwts, login, receipts
-from caserver.operations.ca import SignLeaves
-from caserver.operations.pods import PodKey, SignForPods
-from caserver.operations.request import Answer, Failure, Request
-from caserver.operations.table import OPERATIONS
-from caserver.state.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
-from caserver.state.federation import Endpoint
-from caserver.state.login import Claim
-from caserver.state.model import ServiceGrant, Stolen
-from caserver.state.pods import Pod, PodReceipt, Signer
-from caserver.state.receipt import Receipt
-from caserver.state.settings import SettingChange
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
+from caserver.server.operations import acl, ca, cluster, federation, grants, jwts, login, receipts
+from caserver.server.operations.ca import SignLeaves
+from caserver.server.operations.pods import PodKey, SignForPods
+from caserver.server.operations.request import Answer, Failure, Request
+from caserver.server.operations.table import OPERATIONS
+from caserver.server.state.settings.comparison import SettingChange
+from caserver.server.state.stored.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
+from caserver.server.state.stored.federation import Endpoint
+from caserver.server.state.stored.login import Claim
+from caserver.server.state.stored.model import ServiceGrant, Stolen
+from caserver.server.state.views.pods import Pod, PodReceipt, Signer
+from caserver.server.state.views.receipt import Receipt
 from tests.testkit.builders import acl_states
 
 HUSH = "hush-hush"

@@ -7,14 +7,14 @@ from typing import Any, cast
 
 import pytest
 
-from caserver.acl.permissions import OPERATOR_READ, Caller
-from caserver.acl.refusals import Refusal
+from caserver.common.text.fields import Secret
 from caserver.errors import NoLeader, PermissionDenied
-from caserver.node.gate import CATCH_UP, NodeGate
-from caserver.operations.cluster import ReadAt, ReadIndex
-from caserver.state.acl import ACLMode, Token
-from caserver.state.commands import Initialize
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import OPERATOR_READ, Caller
+from caserver.server.acl.refusals import Refusal
+from caserver.server.node.gate import CATCH_UP, NodeGate
+from caserver.server.operations.cluster import ReadAt, ReadIndex
+from caserver.server.state.stored.acl import ACLMode, Token
+from caserver.server.state.stored.commands import Initialize
 from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from caserver.acl.permissions import Caller
 from caserver.errors import Unavailable
-from caserver.state.lineage import lineage
+from caserver.server.acl.permissions import Caller
+from caserver.server.state.views.lineage import lineage
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.leaf_rig import LIFE, new_cache, running

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import PermissionDenied
-from caserver.state.model import Index
+from caserver.server.state.stored.model import Index
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.leaf_rig import CALLER, Rig, running
 

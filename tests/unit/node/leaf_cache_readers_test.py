@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied, RateLimited, Unavailable
-from caserver.node.leaf_cache import RENEWALS_MAX
-from caserver.state.reissue import renew_window
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.leaf_cache import RENEWALS_MAX
+from caserver.server.state.views.reissue import renew_window
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.leaf_rig import Rig, running
 

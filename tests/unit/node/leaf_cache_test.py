@@ -8,13 +8,13 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from msgspec.structs import replace
 
-from caserver.acl.permissions import SERVICE_WRITE, Caller
-from caserver.environment import within
+from caserver.common.environment import within
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidRequest, NotInitialized, PermissionDenied, RateLimited, Unavailable
-from caserver.operations.request import Answer, Failure, Request
-from caserver.state.grants import OUTDATED
-from caserver.state.model import CAState, Index
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import SERVICE_WRITE, Caller
+from caserver.server.operations.request import Answer, Failure, Request
+from caserver.server.state.stored.model import CAState, Index
+from caserver.server.state.views.grants import OUTDATED
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, LIFE, Rig, running
 

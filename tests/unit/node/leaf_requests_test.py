@@ -8,19 +8,26 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CSRRequired, NoLeader, PermissionDenied
-from caserver.node.channel import FRAME_MAX
-from caserver.node.frames import encode_request
-from caserver.node.leaf_requests import LOCAL_LEAVES, LOCAL_MESSAGES, MESSAGES_MAX, SHARED_MAX, LeafRequests, NewLeaf
-from caserver.node.overload import FULL, Overload
-from caserver.operations.ca import LEAVES_MAX, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
-from caserver.operations.request import Answer, Failure, Request
 from caserver.pki.csr import make_csr, read_csr
 from caserver.pki.spiffe import ServiceID
-from caserver.raft.ports import Leadership
-from caserver.state.sealed import Sealed
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.channel import FRAME_MAX
+from caserver.server.node.frames import encode_request
+from caserver.server.node.leaf_requests import (
+    LOCAL_LEAVES,
+    LOCAL_MESSAGES,
+    MESSAGES_MAX,
+    SHARED_MAX,
+    LeafRequests,
+    NewLeaf,
+)
+from caserver.server.node.overload import FULL, Overload
+from caserver.server.operations.ca import LEAVES_MAX, IssuedLeaf, LeavesSigned, ServiceKey, SignForClients, SignLeaves
+from caserver.server.operations.request import Answer, Failure, Request
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, StateLog, overload

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import RateLimited
-from caserver.node.overload import BURST, FULL, PLACES, Overload
-from caserver.node.turns import LONGEST
-from caserver.state.acl import ANONYMOUS_ID
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.overload import BURST, FULL, PLACES, Overload
+from caserver.server.node.turns import LONGEST
+from caserver.server.state.stored.acl import ANONYMOUS_ID
 from tests.testkit.doubles.fakes import ManualClock
 
 

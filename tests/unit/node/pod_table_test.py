@@ -4,11 +4,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from caserver.node.pod_table import SIGNERS_MAX, PodTable
-from caserver.pod_times import PROJECTION
-from caserver.state.acl import ACLState
-from caserver.state.model import HOUR
-from caserver.state.pods import Pod, PodReceipt, Signer
+from caserver.common.pod_times import PROJECTION
+from caserver.server.node.pod_table import SIGNERS_MAX, PodTable
+from caserver.server.state.stored.acl import ACLState
+from caserver.server.state.stored.model import HOUR
+from caserver.server.state.views.pods import Pod, PodReceipt, Signer
 
 POD = Pod("c", "", "shop", "web-1", "u", "", 1)
 RECEIPTS = [

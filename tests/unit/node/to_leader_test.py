@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -18,9 +18,10 @@ from caserver.errors import (
     RateLimited,
     Unavailable,
 )
-from caserver.node.frames import decode_request, encode_answer
-from caserver.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient
-from caserver.operations.ca import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.frames import decode_request, encode_answer
+from caserver.server.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient
+from caserver.server.operations.ca import (
     ChangeConfiguration,
     Effect,
     LeavesSigned,
@@ -29,10 +30,9 @@ from caserver.operations.ca import (
     SignForClients,
     SignLeaves,
 )
-from caserver.operations.cluster import ReadAt, ReadIndex
-from caserver.operations.pods import SignForPods
-from caserver.operations.request import Answer, Failure, Request
-from caserver.text.fields import Secret
+from caserver.server.operations.cluster import ReadAt, ReadIndex
+from caserver.server.operations.pods import SignForPods
+from caserver.server.operations.request import Answer, Failure, Request
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 
 SIGN = SignLeaves(csrs=("pem",))

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from caserver.errors import InvalidArchive
-from caserver.node.archive import unpack
-from caserver.node.unpacking import open_snapshot
+from caserver.server.node.archive import unpack
+from caserver.server.node.unpacking import open_snapshot
 from tests.unit.node.archive_test import CONSULS, made, members, packed, refusal, resummed
 
 OURS = made()

@@ -11,13 +11,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from msgspec.structs import replace
 
+from caserver.common.text.fields import Secret
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe, key_id, load_certificate, to_pem
 from caserver.pki.csr import make_csr
 from caserver.pki.diagnosis import Check, Root, TrustBundle, check_bundle, check_certificate, check_csr
 from caserver.pki.keys import colon_hex
 from caserver.pki.spiffe import ServiceID
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, order
 from tests.testkit.keys import key_pem, private_key

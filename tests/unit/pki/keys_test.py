@@ -8,9 +8,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, NoEncryption, PrivateFormat
 
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
-from caserver.text.fields import Secret
 from tests.testkit.keys import ed25519_key, key_pem, private_key
 
 

@@ -11,11 +11,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, ObjectIdentifier
 
+from caserver.common.text.fields import fault_text
 from caserver.errors import InvalidConfig
 from caserver.pki import certificates
 from caserver.pki.certificates import describe
 from caserver.pki.operator_root import cluster_id_of_root, operator_root_faults
-from caserver.text.fields import fault_text
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, root
 from tests.testkit.keys import ed25519_key, key_pem, private_key

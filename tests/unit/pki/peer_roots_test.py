@@ -5,11 +5,11 @@ from datetime import timedelta
 import pytest
 from msgspec.structs import replace
 
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import load_certificate, read_all
 from caserver.pki.diagnosis import Root, TrustBundle
 from caserver.pki.one_path import one_path
 from caserver.pki.peer_roots import check_peer_roots, names_roots, verifies_with, without_roots
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 
 NOW, DAY = mesh.NOW, timedelta(days=1)

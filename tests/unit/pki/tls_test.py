@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
+from caserver.common.text.fields import Secret
 from caserver.pki import keys
 from caserver.pki.tls import TLS12, TLS13, backend_context, client_context, peer_uri, server_context
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 

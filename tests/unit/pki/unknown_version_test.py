@@ -3,10 +3,10 @@
 import pytest
 
 from caserver.client.leaf import read_leaf
+from caserver.common.text.fields import Secret
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.certificates import holds_certificates
 from caserver.pki.jws import key_of_pem
-from caserver.text.fields import Secret
 from tests.testkit.builders import mesh
 from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.keys import key_pem

@@ -7,13 +7,13 @@ from typing import TypeVar
 import pytest
 from cryptography import x509
 
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.ports import Provider, SignedLeaf, SigningOrder
-from caserver.text.fields import Secret
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.ports import Provider, SignedLeaf, SigningOrder
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.judges.paths import verify_chain

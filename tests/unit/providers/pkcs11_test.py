@@ -9,11 +9,14 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidConfig, ProviderUnavailable
-from caserver.internode.releases import Release
-from caserver.operations.ca import (
+from caserver.pki.certificates import describe
+from caserver.pki.keys import pkcs8_pem
+from caserver.server.acl.permissions import Caller
+from caserver.server.internode.releases import Release
+from caserver.server.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
     Effect,
@@ -24,18 +27,15 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.pki.certificates import describe
-from caserver.pki.keys import pkcs8_pem
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.providers.pkcs11.jobs import Create
-from caserver.state.codec import encode_state
-from caserver.state.commands import RestoreChunk, RestoreCommit
-from caserver.state.device_keys import keys_in_use, with_released_keys
-from caserver.state.key_change import KeyHistory
-from caserver.state.restore_apply import EMPTY_DIGEST, next_digest
-from caserver.state.restore_report import restore_report
-from caserver.state.sealing import keys_in_state, sealed_values
-from caserver.text.fields import Secret
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.pkcs11.jobs import Create
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.device_keys import keys_in_use, with_released_keys
+from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
+from caserver.server.state.machine.sealing import keys_in_state, sealed_values
+from caserver.server.state.stored.commands import RestoreChunk, RestoreCommit
+from caserver.server.state.views.key_change import KeyHistory
+from caserver.server.state.views.restore_report import restore_report
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.formats import parse_initial, parse_update
 from tests.testkit.doubles.external import FakeVault

@@ -5,10 +5,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
 from caserver.errors import Conflict, InvalidConfig, ProviderRefused
-from caserver.operations.ca import (
+from caserver.pki.keys import public_key_der
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
     IssuedLeaf,
@@ -18,12 +19,11 @@ from caserver.operations.ca import (
     SignForClients,
     UndoRotation,
 )
-from caserver.pki.keys import public_key_der
-from caserver.providers.builtin.factory import BuiltinFactory
-from caserver.state.codec import encode_state
-from caserver.state.configuration import parse_initial
-from caserver.state.custody import Keeper
-from caserver.state.lifecycle import rotation_at
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.settings.configuration import parse_initial
+from caserver.server.state.stored.custody import Keeper
+from caserver.server.state.views.lifecycle import rotation_at
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.key_device import PIN, DeviceSettings, KeyDevice
 from tests.testkit.judges.leaks import leaks

@@ -8,11 +8,19 @@ import pytest
 from pysyncobj.node import Node as StockPeer
 
 from caserver.errors import Corrupt
-from caserver.raft.changes import REMOVALS_KEPT
-from caserver.raft.engine import ALONE_SECONDS
-from caserver.raft.messages import LeaderConfirmed, NewerTerm, ServerList, Stage, TimeoutNow
-from caserver.raft.ports import AddServer, ChangeAnswer, Committed, KeyReport, NotCommitted, RemoveServer, Verdict
-from caserver.raft.seam import PickleForbidden
+from caserver.server.raft.changes import REMOVALS_KEPT
+from caserver.server.raft.engine import ALONE_SECONDS
+from caserver.server.raft.messages import LeaderConfirmed, NewerTerm, ServerList, Stage, TimeoutNow
+from caserver.server.raft.ports import (
+    AddServer,
+    ChangeAnswer,
+    Committed,
+    KeyReport,
+    NotCommitted,
+    RemoveServer,
+    Verdict,
+)
+from caserver.server.raft.seam import PickleForbidden
 from tests.testkit.rigs.raftlab import TIMING, Lab, address_of, committed
 from tests.testkit.rigs.stockraft import StockCluster
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.internode.releases import Release
-from caserver.raft.ports import NotCommitted, OutcomeUnknown
-from caserver.raft.storage.journal import JOURNAL_FILE
-from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE
+from caserver.server.internode.releases import Release
+from caserver.server.raft.ports import NotCommitted, OutcomeUnknown
+from caserver.server.raft.storage.journal import JOURNAL_FILE
+from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE
 from tests.testkit.rigs.raftlab import Lab, Node, Register, committed
 
 

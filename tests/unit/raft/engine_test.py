@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.raft.engine import COMMAND_BYTES_MAX, QUEUE_MAX, Proposal
-from caserver.raft.messages import Stage
-from caserver.raft.ports import Committed, NotCommitted
+from caserver.server.raft.engine import COMMAND_BYTES_MAX, QUEUE_MAX, Proposal
+from caserver.server.raft.messages import Stage
+from caserver.server.raft.ports import Committed, NotCommitted
 from tests.testkit.rigs.raftlab import TIMING, Lab, Register, corrupting
 
 # -- elections and new clusters

@@ -9,15 +9,15 @@ import pytest
 from msgspec import structs
 
 from caserver.errors import Corrupt
-from caserver.internode.file_keys import FileKey, FileKeys
-from caserver.internode.keyring import Keyring
-from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.raft.storage.journal import JOURNAL_FILE
-from caserver.raft.storage.recovery import EXPORT, Export, export
-from caserver.raft.storage.snapshot_file import SNAPSHOT_FILE, encode
-from caserver.state.acl import MANAGEMENT_ID
-from caserver.state.commands import ACLInitialize, Initialize, SetToken
-from caserver.state.machine import CAStateMachine
+from caserver.server.keys.file_keys import FileKey, FileKeys
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
+from caserver.server.raft.storage.journal import JOURNAL_FILE
+from caserver.server.raft.storage.recovery import EXPORT, Export, export
+from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE, encode
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.acl import MANAGEMENT_ID
+from caserver.server.state.stored.commands import ACLInitialize, Initialize, SetToken
 from tests.testkit.builders.acl_states import MANAGEMENT, NOW, token
 from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, stored
 from tests.testkit.doubles.memory_disk import MemoryDisk

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from caserver.raft.mailbox import Answers, Mailbox, settle
+from caserver.server.raft.mailbox import Answers, Mailbox, settle
 
 GENEROUS = 30.0
 

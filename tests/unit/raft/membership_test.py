@@ -7,11 +7,11 @@ from itertools import combinations
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.internode.membership import Membership
-from caserver.raft.messages import Stage
-from caserver.raft.ports import Committed
-from caserver.raft.storage.data_dir import DataDir
-from caserver.raft.storage.journal import Owner, replace_file
+from caserver.server.internode.membership import Membership
+from caserver.server.raft.messages import Stage
+from caserver.server.raft.ports import Committed
+from caserver.server.raft.storage.data_dir import DataDir
+from caserver.server.raft.storage.journal import Owner, replace_file
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, TIMING, Lab, write_snapshot
 from tests.testkit.rigs.stockraft import StockCluster

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.raft import messages
-from caserver.raft.messages import AppendEntries, Message, Stage, decode, encode
-from caserver.raft.ports import KeyReport
+from caserver.server.raft import messages
+from caserver.server.raft.messages import AppendEntries, Message, Stage, decode, encode
+from caserver.server.raft.ports import KeyReport
 
 MAX = (1 << 63) - 1
 ENTRIES = [(b"\x01", 5, 2), (b"\x00\xff command", 6, 2), (b"\x00", 7, 3)]

@@ -3,9 +3,9 @@
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.internode.keyring import Keyring
-from caserver.raft.storage.data_dir import DATA_FILES, DataDir, stored_marker
-from caserver.raft.storage.journal import Contents, Record
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.storage.data_dir import DATA_FILES, DataDir, stored_marker
+from caserver.server.raft.storage.journal import Contents, Record
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import unexpected
 

@@ -9,11 +9,11 @@ from contextlib import AbstractAsyncContextManager
 import pytest
 import structlog.testing
 
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
 from caserver.errors import Corrupt, NotLeader
-from caserver.raft.messages import Message, TimeoutNow
-from caserver.raft.ports import Committed, Leadership, NotCommitted, OutcomeUnknown
-from caserver.raft.replicated_log import ReplicatedLog, Watchers
+from caserver.server.raft.messages import Message, TimeoutNow
+from caserver.server.raft.ports import Committed, Leadership, NotCommitted, OutcomeUnknown
+from caserver.server.raft.replicated_log import ReplicatedLog, Watchers
 from tests.testkit.rigs.raftlab import Lab, Register, corrupting
 
 Log = ReplicatedLog[str, tuple[str, ...], int]

@@ -10,7 +10,7 @@ from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from caserver.raft import seam
+from caserver.server.raft import seam
 from tests.testkit.rigs.stockraft import StockCluster
 
 

@@ -8,10 +8,10 @@ from contextlib import AbstractAsyncContextManager
 import pytest
 from msgspec.structs import replace
 
-from caserver.authority.cluster_servers import servers
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
 from caserver.errors import Unavailable
-from caserver.raft.replicated_log import ReplicatedLog
+from caserver.server.authority.cluster_servers import servers
+from caserver.server.raft.replicated_log import ReplicatedLog
 from tests.testkit.rigs.raftlab import Lab, Register, committed
 
 

@@ -5,10 +5,10 @@ import re
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.internode.keyring import Keyring
-from caserver.raft.ports import KeyReport, Seals
-from caserver.raft.storage.journal import JOURNAL_FILE
-from caserver.raft.stored_keys import StoredKeys
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import KeyReport, Seals
+from caserver.server.raft.storage.journal import JOURNAL_FILE
+from caserver.server.raft.stored_keys import StoredKeys
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.rigs.raftlab import Lab, Node
 

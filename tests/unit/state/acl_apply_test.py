@@ -7,10 +7,11 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID, ACLMode, Grant, Token
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import (
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID, ACLMode, Grant, Token
+from caserver.server.state.stored.commands import (
     ACLBootstrap,
     ACLCommand,
     ACLInitialize,
@@ -28,11 +29,10 @@ from caserver.state.commands import (
     SetPolicy,
     SetToken,
 )
-from caserver.state.lifecycle import EXPIRED_KEPT, Expire, due
-from caserver.state.login import HOST_METHOD
-from caserver.state.model import CAState
-from caserver.state.restore_apply import restored_state
-from caserver.state.results import Applied, Reason, Refused
+from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Applied, Reason, Refused
+from caserver.server.state.views.lifecycle import EXPIRED_KEPT, Expire, due
 from tests.testkit.builders.acl_states import (
     MANAGEMENT,
     NOW,

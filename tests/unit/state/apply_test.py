@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from caserver.state.apply import apply
-from caserver.state.codec import encode_state
-from caserver.state.commands import (
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.ledger import leaves
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.commands import (
     AbortChange,
     ActivateRoot,
     BeginChange,
@@ -23,8 +25,7 @@ from caserver.state.commands import (
     SetConfiguration,
     SetIntermediate,
 )
-from caserver.state.ledger import leaves
-from caserver.state.model import (
+from caserver.server.state.stored.model import (
     HOUR,
     REQUEST_IDS_KEPT,
     REQUEST_IDS_MIN,
@@ -34,9 +35,8 @@ from caserver.state.model import (
     RequestRecord,
     RootID,
 )
-from caserver.state.results import Applied, Reason, Refused
-from caserver.state.sealed import Sealed
-from caserver.state.sealing import sealed_values
+from caserver.server.state.stored.results import Applied, Reason, Refused
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders.states import (
     CLUSTER_ID,
     DAY,

@@ -13,10 +13,17 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.state.acl import ACLState
-from caserver.state.codec import decode_command, decode_state, encode_command, encode_state, with_lines
-from caserver.state.commands import Command, ExpireLeaves, IssueLeaves, RestoreChunk, SetConfiguration, SetToken
-from caserver.state.model import HOUR, CAState, Effective, Index, LeafBatch, RootID
+from caserver.server.state.machine.codec import decode_command, decode_state, encode_command, encode_state, with_lines
+from caserver.server.state.stored.acl import ACLState
+from caserver.server.state.stored.commands import (
+    Command,
+    ExpireLeaves,
+    IssueLeaves,
+    RestoreChunk,
+    SetConfiguration,
+    SetToken,
+)
+from caserver.server.state.stored.model import HOUR, CAState, Effective, Index, LeafBatch, RootID
 from tests.testkit.builders import acl_states, states
 from tests.testkit.builders.fleets import with_fleet
 from tests.testkit.builders.states import NOW, ROOT_IDS, applied, initialized, issue, rotated

@@ -5,8 +5,8 @@ import weakref
 
 from msgspec.structs import replace
 
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.machine import CAStateMachine
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.machine.state_machine import CAStateMachine
 from tests.testkit.builders.fleets import with_fleet
 from tests.testkit.builders.states import NOW, applied, initialized, issue, restores
 

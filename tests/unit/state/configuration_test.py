@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from msgspec import structs
 from msgspec.structs import replace
 
+from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import Corrupt, InvalidConfig
-from caserver.internode.keyring import Keyring
-from caserver.state.configuration import CAConfiguration, Update, same_meaning, seal
-from caserver.state.model import HOUR, Effective
-from caserver.text.fields import REDACTED, Secret
+from caserver.server.keys.keyring import Keyring
+from caserver.server.state.settings.configuration import CAConfiguration, Update, same_meaning, seal
+from caserver.server.state.stored.model import HOUR, Effective
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 
 KEYRING = Keyring([b"k" * 32])

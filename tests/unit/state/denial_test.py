@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import SetDenied
-from caserver.state.denial import Remaining, denial, remaining
-from caserver.state.results import Applied, Reason, Refused
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.stored.commands import SetDenied
+from caserver.server.state.stored.results import Applied, Reason, Refused
+from caserver.server.state.views.denial import Remaining, denial, remaining
 from tests.testkit.builders.states import NOW, applied, initialized, issue, restores
 
 

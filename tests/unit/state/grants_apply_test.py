@@ -5,14 +5,14 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from caserver.audit.changes import described
-from caserver.state.apply import apply
-from caserver.state.claims import NO_GRANT
-from caserver.state.commands import ExpireLeaves, RaiseLevel, RenewService, SetHost, SetServiceGrant
-from caserver.state.grants_apply import RENEWALS_MAX
-from caserver.state.login import Claim, Host
-from caserver.state.model import ServiceGrant
-from caserver.state.results import Applied
+from caserver.server.audit.changes import described
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.claims import NO_GRANT
+from caserver.server.state.machine.grants_apply import RENEWALS_MAX
+from caserver.server.state.stored.commands import ExpireLeaves, RaiseLevel, RenewService, SetHost, SetServiceGrant
+from caserver.server.state.stored.login import Claim, Host
+from caserver.server.state.stored.model import ServiceGrant
+from caserver.server.state.stored.results import Applied
 from tests.testkit.builders.states import NOW, applied, initialized, issue
 from tests.testkit.rigs.nodes import KEYRING
 

@@ -4,17 +4,17 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotFound
-from caserver.state.acl import ACLMode, ACLState, ServiceIdentity, Token, with_hosts
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
-from caserver.state.holders import Census
-from caserver.state.hosts import find_host, host_title
-from caserver.state.join_groups import member_of
-from caserver.state.login import HOST_METHOD, Host
-from caserver.state.receipt import Receipt
-from caserver.state.restore_apply import restored_state
-from caserver.state.results import Refused
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.machine.join_groups import member_of
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.acl import ACLMode, ACLState, ServiceIdentity, Token, with_hosts
+from caserver.server.state.stored.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
+from caserver.server.state.stored.login import HOST_METHOD, Host
+from caserver.server.state.stored.results import Refused
+from caserver.server.state.views.holders import Census
+from caserver.server.state.views.hosts import find_host, host_title
+from caserver.server.state.views.receipt import Receipt
 from tests.testkit.builders.states import DAY, NOW, applied, rotated
 from tests.unit.state.removals_test import A, B, at_level_3
 

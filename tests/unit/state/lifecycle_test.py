@@ -5,10 +5,19 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from caserver.raft.ports import Leadership
-from caserver.state.commands import AbortChange, BeginChange, EndCleanup, ExpireLeaves, PruneRoots
-from caserver.state.expiry import kept_until, may_prune
-from caserver.state.lifecycle import (
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.machine.expiry import kept_until, may_prune
+from caserver.server.state.stored.commands import AbortChange, BeginChange, EndCleanup, ExpireLeaves, PruneRoots
+from caserver.server.state.stored.model import (
+    HOUR,
+    REQUEST_IDS_KEPT,
+    REQUEST_IDS_MIN,
+    CAState,
+    Effective,
+    Index,
+    RequestRecord,
+)
+from caserver.server.state.views.lifecycle import (
     IDLE,
     CleanUp,
     Expire,
@@ -21,8 +30,7 @@ from caserver.state.lifecycle import (
     roots_index,
     rotation_at,
 )
-from caserver.state.model import HOUR, REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, Effective, Index, RequestRecord
-from caserver.state.reissue import renew_window
+from caserver.server.state.views.reissue import renew_window
 from tests.testkit.builders.states import (
     DAY,
     NOW,

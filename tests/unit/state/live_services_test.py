@@ -6,10 +6,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
 
-from caserver.state.apply import apply
-from caserver.state.commands import ExpireLeaves, RecordSerials
-from caserver.state.live_services import LiveServices
-from caserver.state.model import HOUR, CAState
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.stored.commands import ExpireLeaves, RecordSerials
+from caserver.server.state.stored.model import HOUR, CAState
+from caserver.server.state.views.live_services import LiveServices
 from tests.testkit.builders.states import NOW, ROOT_IDS, applied, fitting, initialized, issue, rotated
 
 NEW = ROOT_IDS[1]

@@ -8,12 +8,12 @@ from immutables import Map
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.state.apply import apply
-from caserver.state.codec import decode_command, encode_command
-from caserver.state.commands import Command, IssueLeaves, RaiseLevel
-from caserver.state.machine import CAStateMachine, can_wait
-from caserver.state.model import CAState
-from caserver.state.results import Applied
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_command, encode_command
+from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
+from caserver.server.state.stored.commands import Command, IssueLeaves, RaiseLevel
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Applied
 from tests.testkit.builders import states
 from tests.testkit.builders.states import (
     NOW,

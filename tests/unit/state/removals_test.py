@@ -4,23 +4,9 @@ import pytest
 from immutables import Map
 from msgspec.structs import replace
 
-from caserver.state.acl import INITIAL_DESCRIPTION, with_hosts
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import (
-    DeleteHost,
-    DeleteToken,
-    DistrustRoot,
-    DropLinks,
-    PruneRoots,
-    RaiseLevel,
-    SetHost,
-    SetToken,
-)
-from caserver.state.lifecycle import Prune, due, next_due
-from caserver.state.login import HOST_METHOD, Host
-from caserver.state.model import CAState, Removals
-from caserver.state.removals import (
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.machine.removals import (
     HOSTS_MAX,
     INITIAL_TOKENS_MAX,
     INTERMEDIATES_MAX,
@@ -34,8 +20,22 @@ from caserver.state.removals import (
     with_removals,
     withdrawn_ids,
 )
-from caserver.state.restore_apply import restored_state
-from caserver.state.results import Refused
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, with_hosts
+from caserver.server.state.stored.commands import (
+    DeleteHost,
+    DeleteToken,
+    DistrustRoot,
+    DropLinks,
+    PruneRoots,
+    RaiseLevel,
+    SetHost,
+    SetToken,
+)
+from caserver.server.state.stored.login import HOST_METHOD, Host
+from caserver.server.state.stored.model import CAState, Removals
+from caserver.server.state.stored.results import Refused
+from caserver.server.state.views.lifecycle import Prune, due, next_due
 from tests.testkit.builders.acl_states import token
 from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
 from tests.unit.state.acl_apply_test import INITIALIZE

@@ -4,12 +4,19 @@ import pytest
 from immutables import Map
 from msgspec.structs import fields, replace
 
-from caserver.state.acl import with_hosts, with_tokens
-from caserver.state.commands import DeleteHost, DistrustRoot, PruneRoots, RaiseLevel, SetHost, SetPendingKey
-from caserver.state.login import Host
-from caserver.state.model import BarredRoot, GivenRoot, PendingKey, Removals
-from caserver.state.removals import may_create_initial, removals_of, with_initial, with_removals
-from caserver.state.restore_apply import restored_state
+from caserver.server.state.machine.removals import may_create_initial, removals_of, with_initial, with_removals
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.acl import with_hosts, with_tokens
+from caserver.server.state.stored.commands import (
+    DeleteHost,
+    DistrustRoot,
+    PruneRoots,
+    RaiseLevel,
+    SetHost,
+    SetPendingKey,
+)
+from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.model import BarredRoot, GivenRoot, PendingKey, Removals
 from tests.testkit.builders.acl_states import token
 from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, rotated
 

@@ -2,8 +2,8 @@
 
 from immutables import Map
 
-from caserver.state.model import REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, Index, RequestRecord
-from caserver.state.request_ids import with_request
+from caserver.server.state.machine.request_ids import with_request
+from caserver.server.state.stored.model import REQUEST_IDS_KEPT, REQUEST_IDS_MIN, CAState, Index, RequestRecord
 
 
 def test_very_many_ids_are_searched_rarely():

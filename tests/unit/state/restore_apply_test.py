@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from caserver.state.acl import ACLMode
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state, encode_command, encode_state
-from caserver.state.commands import Command, DistrustRoot, RestoreAbort, RestoreChunk, RestoreCommit
-from caserver.state.lifecycle import GiveUpRestore, due, next_due
-from caserver.state.model import HOUR, RESTORE_IDLE, CAState, Index, RootID
-from caserver.state.results import Reason, Refused
-from caserver.state.sealed import Sealed
-from caserver.state.sealing import erases, keys_in_command, keys_in_state
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state, encode_command, encode_state
+from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
+from caserver.server.state.stored.acl import ACLMode
+from caserver.server.state.stored.commands import Command, DistrustRoot, RestoreAbort, RestoreChunk, RestoreCommit
+from caserver.server.state.stored.model import HOUR, RESTORE_IDLE, CAState, Index, RootID
+from caserver.server.state.stored.results import Reason, Refused
+from caserver.server.state.stored.sealed import Sealed
+from caserver.server.state.views.lifecycle import GiveUpRestore, due, next_due
 from tests.testkit.builders.states import (
     CLUSTER_ID,
     NOW,
@@ -125,7 +125,7 @@ def test_a_restore_ends_a_change_in_progress():
 
 
 def _begun(state: CAState) -> list[Command]:
-    from caserver.state.commands import AbortChange, BeginChange
+    from caserver.server.state.stored.commands import AbortChange, BeginChange
 
     assert state.configuration is not None
     stored = state.configuration.stored

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 
-from caserver.state.apply import apply
-from caserver.state.codec import encode_command
-from caserver.state.commands import (
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import encode_command
+from caserver.server.state.machine.sealing import erases, keys_in_command
+from caserver.server.state.stored.commands import (
     AbortChange,
     ActivateRoot,
     AddJWTKeys,
@@ -24,9 +25,8 @@ from caserver.state.commands import (
     SetOwnIntermediate,
     SetPendingKey,
 )
-from caserver.state.model import CAState, Index, RootID
-from caserver.state.sealed import Sealed, sealed_key_id
-from caserver.state.sealing import erases, keys_in_command
+from caserver.server.state.stored.model import CAState, Index, RootID
+from caserver.server.state.stored.sealed import Sealed, sealed_key_id
 from tests.testkit.builders.states import (
     DAY,
     NOW,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from caserver.state.configuration import CAConfiguration
-from caserver.state.settings import SettingChange, changes, short_duration
+from caserver.server.state.settings.comparison import SettingChange, changes, short_duration
+from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.builders.formats import parse_update
 
 VAULT: dict[str, object] = {

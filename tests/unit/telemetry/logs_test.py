@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 import pytest
 import structlog
 
-from caserver.telemetry import logs
-from caserver.text.fields import Secret
+from caserver.common.telemetry import logs
+from caserver.common.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock
 
 KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIhunter2\n-----END EC PRIVATE KEY-----\n"

@@ -3,8 +3,8 @@ import statistics
 
 import pytest
 
-from caserver.telemetry import metrics
-from caserver.telemetry.metrics import METRICS, Kind, Metric, Reading, Summary, Totals, prometheus, readings_of
+from caserver.common.telemetry import metrics
+from caserver.common.telemetry.metrics import METRICS, Kind, Metric, Reading, Summary, Totals, prometheus, readings_of
 
 
 def test_names_are_unique_and_have_a_known_prefix() -> None:

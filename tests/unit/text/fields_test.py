@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.text.fields import (
+from caserver.common.text.fields import (
     REDACTED,
     Fault,
     Fields,

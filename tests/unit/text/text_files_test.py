@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.config import document
-from caserver.text import pem
-from caserver.text.text_files import Unreadable, decode, read_authorities, read_certificates, read_key, read_text
+from caserver.common.settings import document
+from caserver.common.text import pem
+from caserver.common.text.text_files import Unreadable, decode, read_authorities, read_certificates, read_key, read_text
 from tests.testkit.builders import mesh, saved
 from tests.testkit.keys import key_pem
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.workload.commands import Command, Commands, execute
+from caserver.host.workload.commands import Command, Commands, execute
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 RELOAD = ("nginx", "-s", "reload")

@@ -14,11 +14,11 @@ from structlog.testing import capture_logs
 
 from caserver.client.leaf import Identities
 from caserver.client.trust import Trust
-from caserver.environment import InlineWorkers
-from caserver.workload.commands import Command, Commands
-from caserver.workload.delivery import Delivery
-from caserver.workload.files import read_files, written_revision
-from caserver.workload.settings import Workload
+from caserver.common.environment import InlineWorkers
+from caserver.host.workload.commands import Command, Commands
+from caserver.host.workload.delivery import Delivery
+from caserver.host.workload.files import read_files, written_revision
+from caserver.host.workload.settings import Workload
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.identities import Host

@@ -16,23 +16,23 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from caserver.client.client import ClientSettings
 from caserver.client.probe import Handshake
 from caserver.client.spiffe_messages import SECURITY_HEADER, DiscoveryRequest
-from caserver.environment import InlineWorkers
+from caserver.common.environment import InlineWorkers
+from caserver.host.workload.attestation import Caller, of_everyone
+from caserver.host.workload.check import GRACE
+from caserver.host.workload.commands import Commands
+from caserver.host.workload.delivery import CHECK as CHECK_EVERY
+from caserver.host.workload.delivery import Delivery
+from caserver.host.workload.effects import SLOW, Effects
+from caserver.host.workload.files import read_files
+from caserver.host.workload.given import given_files
+from caserver.host.workload.process import Newest
+from caserver.host.workload.sds import stream_secrets
+from caserver.host.workload.settings import Workload, read_settings
+from caserver.host.workload.sockets import Sockets
+from caserver.host.workload.spiffe_api import follow, x509_svids
+from caserver.host.workload.streams import RETURNS_WITHIN
 from caserver.pki.certificates import read_all
 from caserver.pki.effect_report import Obstacle, tag_of_root
-from caserver.workload.attestation import Caller, of_everyone
-from caserver.workload.check import GRACE
-from caserver.workload.commands import Commands
-from caserver.workload.delivery import CHECK as CHECK_EVERY
-from caserver.workload.delivery import Delivery
-from caserver.workload.effects import SLOW, Effects
-from caserver.workload.files import read_files
-from caserver.workload.given import given_files
-from caserver.workload.process import Newest
-from caserver.workload.sds import stream_secrets
-from caserver.workload.settings import Workload, read_settings
-from caserver.workload.sockets import Sockets
-from caserver.workload.spiffe_api import follow, x509_svids
-from caserver.workload.streams import RETURNS_WITHIN
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.identities import Host
 

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from caserver.environment import InlineWorkers
-from caserver.workload.commands import Commands
-from caserver.workload.delivery import Delivery
-from caserver.workload.settings import Workload
+from caserver.common.environment import InlineWorkers
+from caserver.host.workload.commands import Commands
+from caserver.host.workload.delivery import Delivery
+from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.identities import Host
 

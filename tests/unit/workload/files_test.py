@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from msgspec.structs import replace
 
 from caserver.client.leaf import Leaf, TrustBundle
-from caserver.workload.files import is_applied, read_files, remove_versions, set_applied, write_files
-from caserver.workload.settings import Workload
+from caserver.host.workload.files import is_applied, read_files, remove_versions, set_applied, write_files
+from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to other users")

@@ -13,11 +13,11 @@ from caserver.client.client import ClientSettings
 from caserver.client.foreign_files import NO_ROOT
 from caserver.client.leaf import Identities
 from caserver.client.model.bundles import Bundles
+from caserver.host.workload.access import Access
+from caserver.host.workload.files import read_foreign, write_files
+from caserver.host.workload.restart import recall, remember
+from caserver.host.workload.settings import Settings, Workload
 from caserver.pki.certificates import load_certificate
-from caserver.workload.access import Access
-from caserver.workload.files import read_foreign, write_files
-from caserver.workload.restart import recall, remember
-from caserver.workload.settings import Settings, Workload
 from tests.testkit.doubles.fake_ca import FakeCA
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.identities import Host

@@ -2,9 +2,9 @@
 
 from caserver.client.client import ClientSettings
 from caserver.client.leaf import Identities
-from caserver.workload.given import given_files, write_given
-from caserver.workload.restart import recall
-from caserver.workload.settings import Workload, read_settings
+from caserver.host.workload.given import given_files, write_given
+from caserver.host.workload.restart import recall
+from caserver.host.workload.settings import Workload, read_settings
 
 
 def agent(state_file, **checks):

@@ -11,10 +11,10 @@ from caserver.client import ClientError, ClientSettings, Secret
 from caserver.client.leaf import Identities
 from caserver.client.model.trust import Trust
 from caserver.client.state_file import write_state
-from caserver.workload import joining
-from caserver.workload.access import Access
-from caserver.workload.files import opened
-from caserver.workload.settings import Settings
+from caserver.host.workload import joining
+from caserver.host.workload.access import Access
+from caserver.host.workload.files import opened
+from caserver.host.workload.settings import Settings
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
 from tests.unit.client.authorities_test import NEW, cas

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from caserver.client.client import Answer, ConnectionFailed, UnexpectedResponse
 from caserver.client.spiffe_messages import JWTSVIDRequest
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
-from caserver.workload.attestation import Caller
-from caserver.workload.jwt_api import jwt_svids
-from caserver.workload.jwt_cache import ANSWER_WITHIN, PENDING_MAX, SERVICE_THREADS_MAX, TOKENS_MAX, Tokens
-from caserver.workload.spiffe_api import Unimplemented
+from caserver.host.workload.attestation import Caller
+from caserver.host.workload.jwt_api import jwt_svids
+from caserver.host.workload.jwt_cache import ANSWER_WITHIN, PENDING_MAX, SERVICE_THREADS_MAX, TOKENS_MAX, Tokens
+from caserver.host.workload.spiffe_api import Unimplemented
 from tests.testkit.doubles.fake_ca import FakeCA
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.identities import Host

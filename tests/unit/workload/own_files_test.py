@@ -8,8 +8,8 @@ import pytest
 from caserver.client import ClientError
 from caserver.client.leaf import Identities
 from caserver.client.state_file import read_state, write_state
-from caserver.workload import joining
-from caserver.workload.files import opened
+from caserver.host.workload import joining
+from caserver.host.workload.files import opened
 from tests.testkit.doubles.users import believing_to_be
 from tests.unit.workload.joining_test import access, joined
 from tests.unit.workload.restart_test import KNOWN

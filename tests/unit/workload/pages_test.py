@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from caserver.net.listening import Listening
-from caserver.workload.pages import serve_pages
+from caserver.common.net.listening import Listening
+from caserver.host.workload.pages import serve_pages
 
 WITHIN = 5.0  # seconds; less than the time after which the listener closes every connection
 

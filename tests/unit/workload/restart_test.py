@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from caserver.client.client import ClientSettings
 from caserver.client.leaf import Identities
 from caserver.client.trust import Trust, fingerprint
-from caserver.workload.delivery import HANGS_AFTER
-from caserver.workload.files import read_files, write_files, written_revision
-from caserver.workload.restart import recall, recall_in_time, remember
-from caserver.workload.settings import Settings, read_settings
+from caserver.host.workload.delivery import HANGS_AFTER
+from caserver.host.workload.files import read_files, write_files, written_revision
+from caserver.host.workload.restart import recall, recall_in_time, remember
+from caserver.host.workload.settings import Settings, read_settings
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fakes import ManualClock

@@ -10,10 +10,10 @@ from caserver.client.leaf import Identities
 from caserver.client.spiffe_messages import DiscoveryRequest, Secret, SpiffeValidator
 from caserver.client.trust import Trust
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
+from caserver.host.workload.attestation import Caller, of_users
+from caserver.host.workload.sds import fetch_secrets, stream_secrets
+from caserver.host.workload.streams import Streams
 from caserver.pki.certificates import read_all
-from caserver.workload.attestation import Caller, of_users
-from caserver.workload.sds import fetch_secrets, stream_secrets
-from caserver.workload.streams import Streams
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.identities import Host

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from caserver.client import ClientSettings
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.net.unix_socket import UnixSocket
-from caserver.text.fields import Secret
-from caserver.workload.access import Access, HostKey, PlatformLogin
-from caserver.workload.settings import Settings, Workload, read_settings
+from caserver.host.workload.access import Access, HostKey, PlatformLogin
+from caserver.host.workload.settings import Settings, Workload, read_settings
 
 ROOT = Path(__file__).resolve().parents[3]
 CLIENT = ClientSettings(address="ca0:8500", token=Secret("of the environment"), ca_file=Path("/etc/system-ca.pem"))

@@ -8,8 +8,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
-from caserver.workload.attestation import Caller, Services, of_everyone, of_users
-from caserver.workload.spiffe_api import follow, x509_bundles, x509_svids
+from caserver.host.workload.attestation import Caller, Services, of_everyone, of_users
+from caserver.host.workload.spiffe_api import follow, x509_bundles, x509_svids
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.identities import Host
 

@@ -7,11 +7,11 @@ import json
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.config.acl_settings import ACLSettings
-from caserver.operations.acl import ModeStored, OfferACLMode
-from caserver.state.acl import ACLMode
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.operations.acl import ModeStored, OfferACLMode
+from caserver.server.state.stored.acl import ACLMode
 from tests.contract.acl_world import MASTER, UNKNOWN, bootstrap, get, guarded, made_token, put
 from tests.contract.api.handlers.snapshot_test import until
 from tests.contract.world import World, running

@@ -11,7 +11,7 @@ import pytest_asyncio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from tests.contract.acl_world import (
     MASTER,
     ON,

@@ -10,17 +10,17 @@ from itertools import pairwise
 import pytest
 import pytest_asyncio
 
-from caserver.authority.download import SET_MAX
-from caserver.authority.federation.endpoints import FETCH_MAX, FETCH_MIN, over_network
-from caserver.authority.federation.refresh import FAILING_FOR, RESTLESS_EVERY
 from caserver.pki import tls
-from caserver.state.commands import RefreshPartner
-from caserver.state.federation import PARTNERS_MAX
-from caserver.state.federation_apply import refresh_partner
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.model import CAState
-from caserver.state.restore_apply import restored_state
-from caserver.state.results import Refused
+from caserver.server.authority.download import SET_MAX
+from caserver.server.authority.federation.endpoints import FETCH_MAX, FETCH_MIN, over_network
+from caserver.server.authority.federation.refresh import FAILING_FOR, RESTLESS_EVERY
+from caserver.server.state.machine.federation_apply import refresh_partner
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.commands import RefreshPartner
+from caserver.server.state.stored.federation import PARTNERS_MAX
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Refused
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.partners import Side, internet
 from tests.contract.revoking import read

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from caserver.api.handlers.ca_status import PAUSE
-from caserver.operations.ca import IssuedLeaf
-from caserver.state.commands import IssueLeaves
-from caserver.state.model import HOUR, LeafBatch
+from caserver.server.api.handlers.ca_status import PAUSE
+from caserver.server.operations.ca import IssuedLeaf
+from caserver.server.state.stored.commands import IssueLeaves
+from caserver.server.state.stored.model import HOUR, LeafBatch
 from tests.contract.world import START, Response, World, running, waiting
 from tests.testkit.doubles.fakes import settle
 

@@ -14,18 +14,18 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
-from caserver.authority.clock_guard import STEADY
-from caserver.authority.federation.offers import LOST_KEPT, SignedOffer
-from caserver.authority.federation.refresh import BEHIND_FOR, FAILING_FOR
 from caserver.client.model.bundles import Bundles, learned
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
 from caserver.pki.bundle_list import BundleList
 from caserver.pki.ca_list import CAList
 from caserver.pki.partner_string import parse_partner
-from caserver.raft.ports import KeyReport
-from caserver.state.federation_apply import partners_of
+from caserver.server.authority.clock_guard import STEADY
+from caserver.server.authority.federation.offers import LOST_KEPT, SignedOffer
+from caserver.server.authority.federation.refresh import BEHIND_FOR, FAILING_FOR
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import KeyReport
+from caserver.server.state.machine.federation_apply import partners_of
 from tests.contract.acl_world import MASTER, get, put, secret_of
 from tests.contract.partners import PARTNERS, ROUND_TRIP, internet, offer, secret
 from tests.contract.revoking import read

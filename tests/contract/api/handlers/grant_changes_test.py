@@ -8,16 +8,16 @@ import pytest_asyncio
 from cryptography import x509
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.authority.grants.claims import service_claims
+from caserver.common.text.fields import Secret
 from caserver.errors import Conflict
-from caserver.node.leaf_requests import SHARED_MAX
-from caserver.operations.ca import SignLeaves, Terms
-from caserver.operations.grants import Names
-from caserver.state.commands import IssueLeaves
-from caserver.state.grants import OUTDATED
-from caserver.state.model import Ledger
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.grants.claims import service_claims
+from caserver.server.node.leaf_requests import SHARED_MAX
+from caserver.server.operations.ca import SignLeaves, Terms
+from caserver.server.operations.grants import Names
+from caserver.server.state.stored.commands import IssueLeaves
+from caserver.server.state.stored.model import Ledger
+from caserver.server.state.views.grants import OUTDATED
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.grants_test import (
     AUTH,

@@ -8,9 +8,9 @@ import pytest
 import pytest_asyncio
 from cryptography import x509
 
-from caserver.internode.releases import Release
 from caserver.pki.csr import sign_csr
-from caserver.state.codec import decode_state, encode_state
+from caserver.server.internode.releases import Release
+from caserver.server.state.machine.codec import decode_state, encode_state
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.api.handlers.snapshot_test import unchunked

@@ -18,7 +18,7 @@ from caserver.client.login import HostLogin, Login
 from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
-from caserver.state.commands import SetHost
+from caserver.server.state.stored.commands import SetHost
 from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
 from tests.contract.api.handlers.login_test import LEAF, REFUSED, post
 from tests.contract.world import Response, World

@@ -8,12 +8,12 @@ import pytest
 import pytest_asyncio
 from spiffe import JwtBundle, JwtSvid, TrustDomain
 
-from caserver.authority.clock_guard import STEADY
-from caserver.authority.jwts.keys import PUBLISHED_FOR
-from caserver.internode.keyring import Keyring
-from caserver.internode.releases import Release
-from caserver.raft.ports import KeyReport
-from caserver.state.sealing import erases, keys_in_state
+from caserver.server.authority.clock_guard import STEADY
+from caserver.server.authority.jwts.keys import PUBLISHED_FOR
+from caserver.server.internode.releases import Release
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import KeyReport
+from caserver.server.state.machine.sealing import erases, keys_in_state
 from tests.contract.acl_world import MASTER, get, guarded, put, secret_of, stored_by
 from tests.contract.partners import Side, internet, secret
 from tests.contract.revoking import read

@@ -13,14 +13,14 @@ import pytest_asyncio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied
-from caserver.internode.releases import Release
-from caserver.operations.login import LogIn
-from caserver.state.acl import MANAGEMENT_ID
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import SetAuthMethod, SetToken
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.internode.releases import Release
+from caserver.server.operations.login import LogIn
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.stored.acl import MANAGEMENT_ID
+from caserver.server.state.stored.commands import SetAuthMethod, SetToken
 from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
 from tests.contract.world import Response, World, running, waiting
 from tests.testkit.builders import jwts

@@ -7,8 +7,8 @@ import pytest
 import pytest_asyncio
 
 from caserver.pki.effect_report import tag_of_id
-from caserver.state.commands import IssueHeldLeaves
-from caserver.state.model import HOUR, LeafBatch
+from caserver.server.state.stored.commands import IssueHeldLeaves
+from caserver.server.state.stored.model import HOUR, LeafBatch
 from tests.contract.acl_world import get, put
 from tests.contract.api.handlers.receipts_test import record_leaves
 from tests.contract.api.handlers.reports_test import add_file_partner, is_withdrawn, named, servers, timed, when

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from caserver.api.serving.server import ApiServer, Listener
 from caserver.errors import ReloadFailed
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, UNKNOWN, get, guarded, secret_of
 from tests.contract.world import Response, World, running, waiting
 

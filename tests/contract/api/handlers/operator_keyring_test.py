@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import json
 
-from caserver.raft.ports import KeyReport
-from caserver.state.sealing import sealed_values
+from caserver.server.raft.ports import KeyReport
+from caserver.server.state.machine.sealing import sealed_values
 from tests.contract.world import running
 
 KEYRING = "/v1/operator/keyring"

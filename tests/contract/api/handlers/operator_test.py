@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from caserver.raft.status import PeerStatus
+from caserver.server.raft.status import PeerStatus
 from tests.contract.world import World, running
 
 CONFIGURATION = "/v1/operator/raft/configuration"

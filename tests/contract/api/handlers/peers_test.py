@@ -8,9 +8,9 @@ from urllib.parse import quote
 
 import pytest
 
-from caserver.internode.addresses import ServerAddress
-from caserver.internode.releases import Release
-from caserver.raft.ports import ChangeAnswer, NotCommitted, OutcomeUnknown, Verdict
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.releases import Release
+from caserver.server.raft.ports import ChangeAnswer, NotCommitted, OutcomeUnknown, Verdict
 from tests.contract.api.handlers.operator_test import AUDIT, CONFIGURATION, GONE, HEALTH, LEARNER, METRICS, read
 from tests.contract.world import running, waiting
 

@@ -10,18 +10,18 @@ import pytest_asyncio
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from msgspec.structs import replace
 
-from caserver.api.call import Call
-from caserver.api.handlers import pods as handlers
-from caserver.api.options import Options
-from caserver.internode.releases import Release
-from caserver.node.pod_chains import PodChains
-from caserver.node.pod_table import SIGNERS_MAX
-from caserver.operations.ca import IssuedLeaf
+from caserver.common.pod_times import PROJECTION, REFRESH_DELAY
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import load_certificate, public_key_der, uri_sans
 from caserver.pki.keys import public_key_der as der_of
-from caserver.pod_times import PROJECTION, REFRESH_DELAY
-from caserver.state.model import HOUR
-from caserver.text.fields import Secret
+from caserver.server.api.call import Call
+from caserver.server.api.handlers import pods as handlers
+from caserver.server.api.options import Options
+from caserver.server.internode.releases import Release
+from caserver.server.node.pod_chains import PodChains
+from caserver.server.node.pod_table import SIGNERS_MAX
+from caserver.server.operations.ca import IssuedLeaf
+from caserver.server.state.stored.model import HOUR
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
 from tests.contract.revoking import Fleet, fleet_of, new_key, read
 from tests.contract.world import running

@@ -4,19 +4,19 @@ import json
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.api.call import Call
-from caserver.api.handlers.ca_status import get_status
-from caserver.api.options import Options
 from caserver.errors import ProviderUnavailable
-from caserver.internode.releases import Release
-from caserver.node.receipts import PAGE, Receipts
-from caserver.operations.ca import IssuedLeaf, SignLeaves
-from caserver.operations.receipts import ExchangeReceipts
-from caserver.state.commands import IssueLeaves
-from caserver.state.model import HOUR, LeafBatch
-from caserver.state.reissue import HOLDER_LEAVES_MAX
-from caserver.state.reported import Reported
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.call import Call
+from caserver.server.api.handlers.ca_status import get_status
+from caserver.server.api.options import Options
+from caserver.server.internode.releases import Release
+from caserver.server.node.receipts import PAGE, Receipts
+from caserver.server.operations.ca import IssuedLeaf, SignLeaves
+from caserver.server.operations.receipts import ExchangeReceipts
+from caserver.server.state.stored.commands import IssueLeaves
+from caserver.server.state.stored.model import HOUR, LeafBatch
+from caserver.server.state.views.reissue import HOLDER_LEAVES_MAX
+from caserver.server.state.views.reported import Reported
 from tests.contract.api.handlers.holders_test import put
 from tests.contract.world import running
 from tests.testkit.doubles.external import FakeVault

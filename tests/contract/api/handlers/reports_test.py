@@ -4,11 +4,11 @@ import pytest
 import pytest_asyncio
 
 from caserver.cli.ca.follow import follow, is_done
-from caserver.internode.releases import Release
-from caserver.node.report_table import BURST
 from caserver.pki.effect_report import HEADER, SERVICES_MAX, Obstacle
-from caserver.state.commands import BeginRevocation
-from caserver.state.reasons import WORDS, Reason
+from caserver.server.internode.releases import Release
+from caserver.server.node.report_table import BURST
+from caserver.server.state.stored.commands import BeginRevocation
+from caserver.server.state.views.reasons import WORDS, Reason
 from tests.contract.acl_world import get, made_token, put
 from tests.contract.api.handlers.hosts_test import join, made, proof
 from tests.contract.api.handlers.receipts_test import record_leaves

@@ -6,10 +6,10 @@ import pytest
 import pytest_asyncio
 
 from caserver.cli.flags import CommandFailed
-from caserver.internode.releases import Release
-from caserver.state.commands import ActivateRoot, BeginRevocation, IssueLeaves
-from caserver.state.model import Stolen
-from caserver.state.removals import barred_roots
+from caserver.server.internode.releases import Release
+from caserver.server.state.machine.removals import barred_roots
+from caserver.server.state.stored.commands import ActivateRoot, BeginRevocation, IssueLeaves
+from caserver.server.state.stored.model import Stolen
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
 from tests.contract.api.handlers.hosts_test import made
 from tests.contract.api.handlers.snapshot_test import unchunked

@@ -7,8 +7,8 @@ import pytest_asyncio
 
 from caserver.cli.ca.follow import follow, is_done
 from caserver.client.holder_health import check_holders
-from caserver.node.report_table import REPORTERS_MAX
 from caserver.pki.effect_report import lasting_name
+from caserver.server.node.report_table import REPORTERS_MAX
 from tests.contract.acl_world import put
 from tests.contract.api.handlers.lost_reports_test import stall_after_the_withdrawal
 from tests.contract.api.handlers.reports_test import is_withdrawn, named, when

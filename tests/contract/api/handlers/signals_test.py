@@ -8,14 +8,14 @@ from datetime import datetime
 import pytest
 import pytest_asyncio
 
-from caserver.api.metrics import NAMED
 from caserver.cli import main
 from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.ca.status import status_line
 from caserver.client.holder_health import check_holders, check_revocation, revocation_seconds
-from caserver.internode.releases import Release
-from caserver.state import risks
-from caserver.state.reasons import WORDS
+from caserver.server.api.metrics import NAMED
+from caserver.server.internode.releases import Release
+from caserver.server.state.views import risks
+from caserver.server.state.views.reasons import WORDS
 from tests.contract.acl_world import MASTER, get, put
 from tests.contract.api.handlers.receipts_test import record_leaves
 from tests.contract.api.handlers.revocation_test import HEADERS, go_below_a_company

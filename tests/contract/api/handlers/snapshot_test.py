@@ -12,14 +12,14 @@ import pytest
 from immutables import Map
 from msgspec import structs
 
-from caserver.internode.keyring import Keyring
-from caserver.node import archive
-from caserver.node.snapshots import SEAL_PURPOSE
-from caserver.state.codec import encode_state
-from caserver.state.commands import RestoreAbort, RestoreChunk, RestoreCommit
-from caserver.state.log import submit
-from caserver.state.model import CAState
-from caserver.state.sealed import Sealed
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.node.snapshots import SEAL_PURPOSE
+from caserver.server.state.log import submit
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.sealed import Sealed
 from tests.contract.world import KEYRING, START, Response, World, running
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from caserver.api.serving.server import ApiServer, Listener
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.world import running
 
-UI = Path(__file__).resolve().parents[4] / "caserver" / "ui"
+UI = Path(__file__).resolve().parents[4] / "caserver" / "server" / "ui"
 
 
 async def test_the_page_and_everything_that_it_loads_is_served() -> None:

@@ -4,19 +4,19 @@ import json
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.environment import release
+from caserver.common.environment import release
+from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, Corrupt, InvalidRequest
-from caserver.internode.releases import Release
-from caserver.node.to_leader import UNREADABLE_FOR
-from caserver.operations.acl import CreateToken, TokenFields
-from caserver.state.apply import apply
-from caserver.state.codec import decode_state
-from caserver.state.commands import ExpireLeaves, RaiseLevel
-from caserver.state.level_numbers import HIGHEST_LEVEL
-from caserver.state.log import submit
-from caserver.state.results import Refused
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.internode.releases import Release
+from caserver.server.node.to_leader import UNREADABLE_FOR
+from caserver.server.operations.acl import CreateToken, TokenFields
+from caserver.server.state.log import submit
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.stored.commands import ExpireLeaves, RaiseLevel
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.results import Refused
 from tests.contract.world import running
 from tests.testkit.builders.states import NOW, applied, initialized, restores
 

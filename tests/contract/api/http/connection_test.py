@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.api.http.front import AHEAD_MAX, PIECE
-from caserver.api.http.incoming import HEAD_MAX
-from caserver.api.serving.server import ApiServer, Listener
+from caserver.server.api.http.front import AHEAD_MAX, PIECE
+from caserver.server.api.http.incoming import HEAD_MAX
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, guarded
 from tests.contract.world import World, closed, parsed, running
 from tests.testkit.builders.web_certs import WebCA, client_context

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from caserver.api.serving.server import ApiServer, Listener
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import Response, World, closed, parsed, running
 

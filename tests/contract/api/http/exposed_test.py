@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from caserver.api.http.front import Connection, Entrance, Front
-from caserver.api.http.origin import Hosts, Restrictions
-from caserver.api.serving.responder import Responder
-from caserver.net.listening import Limits
+from caserver.common.net.listening import Limits
+from caserver.server.api.http.front import Connection, Entrance, Front
+from caserver.server.api.http.origin import Hosts, Restrictions
+from caserver.server.api.serving.responder import Responder
 from tests.contract.world import parsed, running
 
 CONFIGURATION = "/v1/connect/ca/configuration"

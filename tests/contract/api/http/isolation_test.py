@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.api.serving.server import ApiServer, Listener
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.api.http.connection_test import over_tls
 from tests.contract.net.listening_test import until
 from tests.contract.world import World, closed, running, waiting

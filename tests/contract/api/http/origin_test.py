@@ -4,10 +4,10 @@ from ipaddress import ip_network
 
 import pytest
 
-from caserver.api.http.origin import Hosts, Restrictions
-from caserver.api.routes.table import ROUTES
-from caserver.api.serving.server import ApiServer, Listener
 from caserver.errors import Misdirected, PermissionDenied
+from caserver.server.api.http.origin import Hosts, Restrictions
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.api.serving.server import ApiServer, Listener
 from tests.contract.acl_world import MASTER, guarded
 from tests.contract.world import World, running
 

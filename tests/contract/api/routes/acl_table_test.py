@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from caserver.acl.permissions import Permission
-from caserver.api.route import Route
-from caserver.api.routes.table import ROUTES
-from caserver.state.acl import ANONYMOUS_ID
+from caserver.server.acl.permissions import Permission
+from caserver.server.api.route import Route
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.state.stored.acl import ANONYMOUS_ID
 from tests.contract.acl_world import MASTER, UNKNOWN, at, guarded, made_token, put, secret_of
 from tests.contract.world import CLUSTER_ID, World
 from tests.testkit.rigs.nodes import csr_for

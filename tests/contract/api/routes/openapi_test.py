@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from caserver.api.routes.openapi import document
-from caserver.api.routes.table import ROUTES
-from caserver.api.status import STATUS
+from caserver.server.api.routes.openapi import document
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.api.status import STATUS
 
 ROOT = Path(__file__).resolve().parents[4]
 

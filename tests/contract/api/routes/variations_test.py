@@ -12,10 +12,10 @@ from contextlib import suppress
 import pytest
 import pytest_asyncio
 
-from caserver.api.routes.table import ROUTES
-from caserver.api.serving.routing import EXACT, SUBTREES, Endpoint
-from caserver.api.serving.server import ApiServer, Listener
-from caserver.node.archive import read_meta
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.api.serving.routing import EXACT, SUBTREES, Endpoint
+from caserver.server.api.serving.server import ApiServer, Listener
+from caserver.server.node.archive import read_meta
 from tests.contract.consul.differences import NO_ROUTE
 from tests.contract.world import Response, World, closed, parsed, running
 

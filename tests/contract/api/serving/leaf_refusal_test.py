@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from caserver.acl.permissions import Caller
-from caserver.node.overload import FULL, PLACES
-from caserver.text.fields import Secret
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.node.overload import FULL, PLACES
 from tests.contract.acl_world import MASTER, guarded, secret_of
 from tests.contract.world import Response, World, closed, parsed
 from tests.testkit.rigs.leaf_rig import overload

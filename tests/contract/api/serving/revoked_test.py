@@ -12,10 +12,10 @@ from msgspec import structs
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from caserver.state.commands import BeginChange, DeleteToken
-from caserver.state.model import HOUR
-from caserver.state.sealed import Sealed
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from caserver.server.state.stored.commands import BeginChange, DeleteToken
+from caserver.server.state.stored.model import HOUR
+from caserver.server.state.stored.sealed import Sealed
 from tests.contract.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
 from tests.contract.api.handlers.snapshot_test import PATH, save, unchunked, until
 from tests.contract.world import Response, World, running

@@ -5,13 +5,13 @@ from itertools import count, cycle
 
 import pytest
 
-from caserver.api.call import Call
-from caserver.api.handlers.connect_ca import put_sign
-from caserver.api.options import Options
-from caserver.authority.leaves.runaways import LASTS, PAUSE
 from caserver.cli import main
+from caserver.common.text.fields import Secret
 from caserver.errors import RateLimited
-from caserver.text.fields import Secret
+from caserver.server.api.call import Call
+from caserver.server.api.handlers.connect_ca import put_sign
+from caserver.server.api.options import Options
+from caserver.server.authority.leaves.runaways import LASTS, PAUSE
 from tests.contract.acl_world import MASTER, get, guarded, put, secret_of
 from tests.contract.api.handlers.ca_status_test import read
 from tests.contract.api.handlers.hosts_test import join, made, proof

@@ -11,21 +11,21 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from caserver import errors
-from caserver.acl.permissions import Caller
-from caserver.api import status
-from caserver.api.call import BlockedQueries, Call
-from caserver.api.documents.servers import Degradation, Readiness
-from caserver.api.options import parse, token_of
-from caserver.api.routes.table import ROUTES
-from caserver.api.serving.responses import accepts_gzip
-from caserver.api.serving.server import ApiServer, Listener
-from caserver.environment import CURVES
-from caserver.node.leaf_requests import LeafRequests
-from caserver.operations.ca import LeavesSigned, SignForClients
-from caserver.operations.request import Answer, Request
+from caserver.common.environment import CURVES
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import sec1_pem
 from caserver.pki.spiffe import ServiceID
+from caserver.server.acl.permissions import Caller
+from caserver.server.api import status
+from caserver.server.api.call import BlockedQueries, Call
+from caserver.server.api.documents.servers import Degradation, Readiness
+from caserver.server.api.options import parse, token_of
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.api.serving.responses import accepts_gzip
+from caserver.server.api.serving.server import ApiServer, Listener
+from caserver.server.node.leaf_requests import LeafRequests
+from caserver.server.operations.ca import LeavesSigned, SignForClients
+from caserver.server.operations.request import Answer, Request
 from tests.contract.world import CLUSTER_ID, World, closed, parsed, running
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.keys import private_key

@@ -10,14 +10,14 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from caserver.api.call import Call
-from caserver.api.freshness import FROZEN_AFTER
-from caserver.api.handlers import agent, connect_ca
-from caserver.api.http.front import Connection, Entrance, Front
-from caserver.api.http.origin import Hosts, Restrictions
-from caserver.api.options import Options
-from caserver.api.serving.responder import Responder
-from caserver.net.listening import Limits
+from caserver.common.net.listening import Limits
+from caserver.server.api.call import Call
+from caserver.server.api.freshness import FROZEN_AFTER
+from caserver.server.api.handlers import agent, connect_ca
+from caserver.server.api.http.front import Connection, Entrance, Front
+from caserver.server.api.http.origin import Hosts, Restrictions
+from caserver.server.api.options import Options
+from caserver.server.api.serving.responder import Responder
 from tests.contract.api.http.exposed_test import LOOPBACK, Wire
 from tests.contract.world import running
 

@@ -7,12 +7,12 @@ from collections import Counter
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.operations.ca import ClientCSR, IssuedLeaf, ServiceKey, SignForClients
+from caserver.common.text.fields import Secret
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import ClientCSR, IssuedLeaf, ServiceKey, SignForClients
 from tests.contract.acl_world import get, guarded, put, secret_of
 from tests.contract.world import World
 from tests.testkit.keys import private_key

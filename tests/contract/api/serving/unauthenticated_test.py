@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from caserver.api.http.pace import BURST
-from caserver.api.serving.server import ApiServer, Listener
-from caserver.state.codec import encode_state
+from caserver.server.api.http.pace import BURST
+from caserver.server.api.serving.server import ApiServer, Listener
+from caserver.server.state.machine.codec import encode_state
 from tests.contract.acl_world import MASTER, UNKNOWN, guarded
 from tests.contract.api.routes.acl_table_test import LINES
 from tests.contract.world import Response, World, closed, parsed, running

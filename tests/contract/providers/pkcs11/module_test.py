@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from caserver.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.errors import InvalidConfig, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
-from caserver.providers.pkcs11.device import Device
-from caserver.providers.pkcs11.factory import Pkcs11Factory
-from caserver.providers.pkcs11.pin import REFUSED_FILE, UNANSWERED_FILE
-from caserver.state.model import KeyName
+from caserver.server.providers.pkcs11.device import Device
+from caserver.server.providers.pkcs11.factory import Pkcs11Factory
+from caserver.server.providers.pkcs11.pin import REFUSED_FILE, UNANSWERED_FILE
+from caserver.server.state.stored.model import KeyName
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.judges.leaks import leaks

@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from caserver.environment import SystemClock, ThreadWorkers
+from caserver.common.environment import SystemClock, ThreadWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import ProviderUnavailable
-from caserver.providers.vault.answers import Answer
-from caserver.providers.vault.endpoint import Endpoint
-from caserver.providers.vault.lockout import Lockout
-from caserver.providers.vault.session import VaultSession
-from caserver.text.fields import Secret
+from caserver.server.providers.vault.answers import Answer
+from caserver.server.providers.vault.endpoint import Endpoint
+from caserver.server.providers.vault.lockout import Lockout
+from caserver.server.providers.vault.session import VaultSession
 from tests.testkit.doubles.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
 
 SHORT = 0.2  # seconds, for calls that must fail

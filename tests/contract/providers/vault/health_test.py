@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from caserver.common.text.fields import Secret
 from caserver.errors import ProviderUnavailable
 from caserver.pki.certificates import describe
-from caserver.providers.ports import Health, Provider, SignedLeaf
-from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
-from caserver.state.configuration import CAConfiguration
-from caserver.state.model import HOUR, Effective
-from caserver.text.fields import Secret
+from caserver.server.providers.ports import Health, Provider, SignedLeaf
+from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import HOUR, Effective
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of, with_vault
 from tests.testkit.programs.vault_programs import both_programs

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from caserver.environment import SystemEntropy
+from caserver.common.environment import SystemEntropy
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused
-from caserver.providers.ports import Provider, SignedLeaf
-from caserver.providers.vault.factory import VaultFactory
-from caserver.providers.vault.settings import VaultAuthMethod, VaultLocal
-from caserver.state.model import CARoot
-from caserver.text.fields import Secret
+from caserver.server.providers.ports import Provider, SignedLeaf
+from caserver.server.providers.vault.factory import VaultFactory
+from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
+from caserver.server.state.stored.model import CARoot
 from tests.contract.providers.vault.proxy import proxy
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab, listed, now, order, with_vault

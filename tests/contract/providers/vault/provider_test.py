@@ -14,14 +14,14 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from caserver.environment import SystemClock
+from caserver.common.environment import SystemClock
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe, load_certificate
-from caserver.providers.ports import SignedLeaf
-from caserver.providers.vault.session import Sessions
-from caserver.providers.vault.settings import VaultLocal
-from caserver.state.model import HOUR
-from caserver.text.fields import Secret
+from caserver.server.providers.ports import SignedLeaf
+from caserver.server.providers.vault.session import Sessions
+from caserver.server.providers.vault.settings import VaultLocal
+from caserver.server.state.stored.model import HOUR
 from tests.contract.providers.vault.proxy import proxy
 from tests.contract.providers.vault.steps import prepared_on, refusal, signed_by
 from tests.testkit.judges.paths import verify_chain

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from caserver.providers.ports import SignedLeaf
-from caserver.state.model import Effective
+from caserver.server.providers.ports import SignedLeaf
+from caserver.server.state.stored.model import Effective
 from tests.contract.providers.vault.policies_test import POLICIES, PolicyCase
 from tests.testkit.programs.vault import listed, now, order
 from tests.testkit.programs.vault_programs import both_programs

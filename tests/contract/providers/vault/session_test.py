@@ -19,12 +19,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from caserver.environment import Clock, SystemClock, ThreadWorkers
+from caserver.common.environment import Clock, SystemClock, ThreadWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import ProviderRefused, ProviderUnavailable
-from caserver.providers.vault.endpoint import Endpoint, Login
-from caserver.providers.vault.lockout import Lockout
-from caserver.providers.vault.session import LOGIN_PAUSE, VaultSession
-from caserver.text.fields import Secret
+from caserver.server.providers.vault.endpoint import Endpoint, Login
+from caserver.server.providers.vault.lockout import Lockout
+from caserver.server.providers.vault.session import LOGIN_PAUSE, VaultSession
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import LOOPBACK, free_ports
 from tests.testkit.programs.openbao import Server, unique

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from caserver.errors import CaserverError, InvalidConfig
-from caserver.providers.ports import Prepared, SignedLeaf
-from caserver.state.configuration import CAConfiguration
+from caserver.server.providers.ports import Prepared, SignedLeaf
+from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs.vault import VaultLab, listed, now, order
 

@@ -13,17 +13,17 @@ from pathlib import Path
 
 import pytest
 
-from caserver.environment import SystemClock, ThreadWorkers
+from caserver.common.environment import SystemClock, ThreadWorkers
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.given_chain import GivenChain
-from caserver.providers.vault.endpoint import Endpoint, resolve
-from caserver.providers.vault.health import HealthCheck
-from caserver.providers.vault.lockout import Lockout
-from caserver.providers.vault.pki_engine import PKIEngine
-from caserver.providers.vault.session import VaultSession
-from caserver.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.providers.vault.tls_files import read_certificates
-from caserver.text.fields import Secret
+from caserver.server.providers.vault.endpoint import Endpoint, resolve
+from caserver.server.providers.vault.health import HealthCheck
+from caserver.server.providers.vault.lockout import Lockout
+from caserver.server.providers.vault.pki_engine import PKIEngine
+from caserver.server.providers.vault.session import VaultSession
+from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
+from caserver.server.providers.vault.tls_files import read_certificates
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted_tcp import GOOD, read_request, serving
 from tests.testkit.programs.vault import now, own_root

@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, urlsplit
 
-from caserver.authority.download import SET_MAX, TIMEOUT
 from caserver.client.client import ClientError, ClientSettings
+from caserver.server.authority.download import SET_MAX, TIMEOUT
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.network import Uplink
 from tests.sim.mesh.threads import in_thread

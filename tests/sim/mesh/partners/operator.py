@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from caserver.client.client import ClientError
-from caserver.internode.keyring import Keyring
-from caserver.state.level_numbers import FEDERATION_LEVEL
-from caserver.state.sealing import keys_in_state
+from caserver.server.keys.keyring import Keyring
+from caserver.server.state.machine.sealing import keys_in_state
+from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL
 from tests.sim.mesh.changes import revoke_service_without_force
 from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.revocations import Result

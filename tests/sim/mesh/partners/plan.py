@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 from typing import NamedTuple
 
-from caserver.state.level_numbers import FEDERATION_LEVEL
+from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL
 from tests.sim.mesh import changes, plan
 from tests.sim.mesh.changes import Change
 from tests.sim.mesh.clocks import DAY

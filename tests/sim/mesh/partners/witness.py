@@ -18,9 +18,9 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from caserver.client.foreign_files import NO_ROOT
-from caserver.internode.https_ca import HttpsCA
-from caserver.state.commands import AddPartner, DropLinks, RemovePartner, RestoreCommit
-from caserver.state.federation import Partner
+from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.state.stored.commands import AddPartner, DropLinks, RemovePartner, RestoreCommit
+from caserver.server.state.stored.federation import Partner
 from tests.sim.mesh.host import Host, read
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, certificate, from_pem
 from tests.sim.mesh.witness import NOTICE, Witness

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from caserver.pod_times import PROJECTION
+from caserver.common.pod_times import PROJECTION
 from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.revocations import Result
 from tests.testkit.doubles.kubelets import Pod

@@ -4,11 +4,11 @@ import msgspec
 import pytest
 
 from caserver.client.leaf import Leaf
-from caserver.internode.https_ca import HttpsCA
-from caserver.kubernetes.objects import Bundle
-from caserver.kubernetes.published import read_published
-from caserver.pod_times import PROJECTION, REFRESH_DELAY
-from caserver.text.fields import Secret
+from caserver.common.pod_times import PROJECTION, REFRESH_DELAY
+from caserver.common.text.fields import Secret
+from caserver.host.signer.objects import Bundle
+from caserver.host.signer.published import read_published
+from caserver.server.internode.https_ca import HttpsCA
 from tests.sim.mesh import changes
 from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.cluster import KEYRING

@@ -14,9 +14,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import read_all
 from caserver.pki.tls import TLS12, client_context, server_context
-from caserver.text.fields import Secret
 from tests.testkit.doubles.scripted_tcp import GOOD, read_request, serving
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import LOOPBACK

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
-from caserver.workload.files import roots_change
+from caserver.host.workload.files import roots_change
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     LOOPBACK,

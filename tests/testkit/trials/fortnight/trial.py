@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 
+from caserver.host.workload.files import is_applied, roots_change
 from caserver.pki.certificates import load_certificate, read_all
-from caserver.workload.files import is_applied, roots_change
 from tests.testkit.processes.cluster import SLOW_POLL, NotInTime, wait_for
 from tests.testkit.traffic.callers import Callers, wait_until_accepted
 from tests.testkit.trials.fortnight.peers import Client, Files, Server, accepts

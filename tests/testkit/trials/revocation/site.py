@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from ssl import CERT_NONE
 
+from caserver.common.text.fields import Secret
 from caserver.pki.tls import TLS12, client_context
-from caserver.text.fields import Secret
 from tests.testkit.processes.bad_disk import fill_for_good
 from tests.testkit.processes.cluster import LOOPBACK, wait_for
 from tests.testkit.processes.region import Region

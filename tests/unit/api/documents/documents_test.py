@@ -6,20 +6,20 @@ import msgspec
 import pytest
 from immutables import Map
 
-from caserver.api.documents import ca as documents
-from caserver.api.documents.acl import decode_token
-from caserver.api.documents.ca import Configuration, Leaf, Roots, SignRequest
-from caserver.api.documents.servers import Cluster, Health, RaftConfiguration, contact_text
-from caserver.api.metrics import Metrics
+from caserver.common.telemetry import metrics
+from caserver.common.telemetry.metrics import Reading, Totals
 from caserver.errors import InvalidRequest
-from caserver.operations.ca import IssuedLeaf
-from caserver.operations.cluster import ServersRead, ServerStatus
 from caserver.pki.certificates import serial_text
-from caserver.state import model
-from caserver.state.acl import ServiceIdentity
-from caserver.state.model import CARoot, CAState, Effective, Index, RootID, StoredConfiguration
-from caserver.telemetry import metrics
-from caserver.telemetry.metrics import Reading, Totals
+from caserver.server.api.documents import ca as documents
+from caserver.server.api.documents.acl import decode_token
+from caserver.server.api.documents.ca import Configuration, Leaf, Roots, SignRequest
+from caserver.server.api.documents.servers import Cluster, Health, RaftConfiguration, contact_text
+from caserver.server.api.metrics import Metrics
+from caserver.server.operations.ca import IssuedLeaf
+from caserver.server.operations.cluster import ServersRead, ServerStatus
+from caserver.server.state.stored import model
+from caserver.server.state.stored.acl import ServiceIdentity
+from caserver.server.state.stored.model import CARoot, CAState, Effective, Index, RootID, StoredConfiguration
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.nodes import leading_node

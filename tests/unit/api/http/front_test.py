@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from caserver.api.http.front import GROUP, Connection, Entrance, Front
-from caserver.net.listening import Limits
+from caserver.common.net.listening import Limits
+from caserver.server.api.http.front import GROUP, Connection, Entrance, Front
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.api.http.front import AHEAD_MAX
-from caserver.api.http.incoming import HEAD_MAX, LINES_MAX, OVERHEAD_MAX, Incoming, InvalidHTTP, Request
 from caserver.errors import InvalidRequest
+from caserver.server.api.http.front import AHEAD_MAX
+from caserver.server.api.http.incoming import HEAD_MAX, LINES_MAX, OVERHEAD_MAX, Incoming, InvalidHTTP, Request
 
 READ = b"GET /a?b=%20 HTTP/1.1\r\nHost: x\r\nX-One:  a b \r\nx-one: c\r\n\r\n"
 WRITE = b"PUT /b HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nhe\r\nlo"

@@ -3,8 +3,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from caserver.api.http.pace import BURST, FOLLOW_UPS, Pace
-from caserver.environment import within
+from caserver.common.environment import within
+from caserver.server.api.http.pace import BURST, FOLLOW_UPS, Pace
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 

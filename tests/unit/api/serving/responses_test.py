@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from caserver import errors
-from caserver.api import status
-from caserver.api.serving.responses import error_reply
+from caserver.server.api import status
+from caserver.server.api.serving.responses import error_reply
 
 
 @pytest.mark.parametrize("kind", status.STATUS, ids=lambda kind: kind.__name__)

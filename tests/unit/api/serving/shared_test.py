@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from caserver.api.call import Body, Reply, SharedReplies
-from caserver.api.http.incoming import Request
-from caserver.api.http.origin import Restrictions
-from caserver.api.serving.responses import Encoder, Kind
+from caserver.server.api.call import Body, Reply, SharedReplies
+from caserver.server.api.http.incoming import Request
+from caserver.server.api.http.origin import Restrictions
+from caserver.server.api.serving.responses import Encoder, Kind
 from tests.testkit.doubles.fakes import ManualClock
 
 REPLY = Reply(Body(b"roots"), is_shared=True)

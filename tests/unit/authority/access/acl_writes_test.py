@@ -6,12 +6,12 @@ from uuid import uuid4
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.authority.access.gathering import GATHER, GATHER_FROM
-from caserver.environment import epoch_seconds
+from caserver.common.environment import epoch_seconds
+from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied
-from caserver.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from caserver.pki.host_proof import make_proof
-from caserver.text.fields import Secret
+from caserver.server.authority.access.gathering import GATHER, GATHER_FROM
+from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from tests.testkit.builders.fleets import leader_with, with_fleet
 
 

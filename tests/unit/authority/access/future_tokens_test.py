@@ -5,10 +5,10 @@ from math import inf
 import pytest
 from msgspec.structs import replace
 
-from caserver.authority.access.future_tokens import FutureTokens
-from caserver.authority.clock_guard import LIMIT
-from caserver.state.commands import DeleteToken, SetHost, SetToken
-from caserver.state.login import Host
+from caserver.server.authority.access.future_tokens import FutureTokens
+from caserver.server.authority.clock_guard import LIMIT
+from caserver.server.state.stored.commands import DeleteToken, SetHost, SetToken
+from caserver.server.state.stored.login import Host
 from tests.testkit.builders.acl_states import token
 from tests.unit.acl.gate_test import Rig
 

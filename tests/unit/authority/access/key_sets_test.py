@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from caserver.authority.access.key_sets import PAUSE, REFRESH, KeySets
-from caserver.state.commands import SetAuthMethod
-from caserver.state.login import JWTConfig
+from caserver.server.authority.access.key_sets import PAUSE, REFRESH, KeySets
+from caserver.server.state.stored.commands import SetAuthMethod
+from caserver.server.state.stored.login import JWTConfig
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import NOW, auth_method
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle

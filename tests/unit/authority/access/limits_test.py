@@ -10,14 +10,16 @@ from immutables import Map
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from caserver.acl.bootstrap_secret import BootstrapSecret
-from caserver.acl.permissions import Caller
-from caserver.authority.access import limits
-from caserver.authority.access.gathering import GATHER
-from caserver.environment import epoch_seconds
+from caserver.common.environment import epoch_seconds
+from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidRequest, RateLimited
-from caserver.node import archive
-from caserver.operations.acl import (
+from caserver.pki.host_proof import make_proof
+from caserver.server.acl.bootstrap_secret import BootstrapSecret
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.access import limits
+from caserver.server.authority.access.gathering import GATHER
+from caserver.server.node import archive
+from caserver.server.operations.acl import (
     BootstrapACL,
     CreatePolicy,
     CreateToken,
@@ -26,13 +28,18 @@ from caserver.operations.acl import (
     TokenFields,
     UpdateToken,
 )
-from caserver.operations.login import CreateBindingRule, CreateJoinToken, Join, LogIn, PutAuthMethod, RemoveHost
-from caserver.pki.host_proof import make_proof
-from caserver.state.acl import ACLState, ServiceIdentity, host_token_size, stored_size, with_hosts, with_tokens
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import ExpireLeaves, SetToken
-from caserver.state.lifecycle import EXPIRED_AT_ONCE, expiry_step
-from caserver.text.fields import Secret
+from caserver.server.operations.login import CreateBindingRule, CreateJoinToken, Join, LogIn, PutAuthMethod, RemoveHost
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.stored.acl import (
+    ACLState,
+    ServiceIdentity,
+    host_token_size,
+    stored_size,
+    with_hosts,
+    with_tokens,
+)
+from caserver.server.state.stored.commands import ExpireLeaves, SetToken
+from caserver.server.state.views.lifecycle import EXPIRED_AT_ONCE, expiry_step
 from tests.sim.service_logins import CONFIG
 from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method, binding_rule, check_derived, host, policy, token

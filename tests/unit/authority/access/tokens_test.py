@@ -8,9 +8,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from caserver.acl.permissions import Caller
-from caserver.agent.assembly import Server
-from caserver.config.acl_settings import ACLSettings
+from caserver.common.text.fields import Secret
 from caserver.errors import (
     ACLDisabled,
     CommitFailed,
@@ -20,7 +18,10 @@ from caserver.errors import (
     NotInitialized,
     NotLeader,
 )
-from caserver.operations.acl import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.daemon.assembly import Server
+from caserver.server.operations.acl import (
     CreatePolicy,
     CreateToken,
     PolicyFields,
@@ -31,11 +32,10 @@ from caserver.operations.acl import (
     TokenWritten,
     UpdatePolicy,
 )
-from caserver.operations.ca import Removed
-from caserver.operations.request import Answer, Request
-from caserver.state.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from caserver.state.commands import ACLInitialize, Initialize, SetPolicy, SetToken
-from caserver.text.fields import Secret
+from caserver.server.operations.ca import Removed
+from caserver.server.operations.request import Answer, Request
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from caserver.server.state.stored.commands import ACLInitialize, Initialize, SetPolicy, SetToken
 from tests.testkit.builders.acl_states import policy
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle

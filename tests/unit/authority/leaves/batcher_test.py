@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 
-from caserver.authority.leaves.batcher import Batcher
+from caserver.server.authority.leaves.batcher import Batcher
 from tests.testkit.doubles.fakes import settle
 
 

@@ -10,14 +10,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.authority.leaves.checks import JOB_MAX, Checks
 from caserver.errors import Unavailable
-from caserver.operations.ca import DROP_AFTER, ChangeDenial, IssuedLeaf, SignLeaves
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import encode_pem, public_key_der
 from caserver.pki.leaf_der import Issuer
-from caserver.state.ledger import leaves
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.leaves.checks import JOB_MAX, Checks
+from caserver.server.operations.ca import DROP_AFTER, ChangeDenial, IssuedLeaf, SignLeaves
+from caserver.server.state.machine.ledger import leaves
 from tests.testkit.doubles.checker import FakeChecker
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.judges.leaks import ANY_KEY, leaks

@@ -10,10 +10,10 @@ from itertools import accumulate
 
 import pytest
 
-from caserver.authority.leaves.csr_limiter import CSRLimiter
-from caserver.authority.leaves.runaways import Runaways
 from caserver.errors import RateLimited
-from caserver.state.model import Effective
+from caserver.server.authority.leaves.csr_limiter import CSRLimiter
+from caserver.server.authority.leaves.runaways import Runaways
+from caserver.server.state.stored.model import Effective
 from tests.testkit.doubles.fakes import ManualClock
 
 RATE = 50.0

@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
-from caserver.acl.permissions import Caller
 from caserver.errors import InvalidRequest, NotFound
-from caserver.operations.ca import (
+from caserver.pki.keys import public_key_der
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import (
     ChangeDenial,
     DenialChanged,
     IssuedLeaf,
@@ -17,9 +18,8 @@ from caserver.operations.ca import (
     SignForClients,
     SignLeaves,
 )
-from caserver.operations.request import Failure
-from caserver.pki.keys import public_key_der
-from caserver.state.commands import IssueLeaves
+from caserver.server.operations.request import Failure
+from caserver.server.state.stored.commands import IssueLeaves
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.nodes import Node, csr_for, leading_node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from caserver.authority.leaves.issuance import GATHER_FROM, GATHER_SECONDS
+from caserver.server.authority.leaves.issuance import GATHER_FROM, GATHER_SECONDS
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for, leading_node
 from tests.unit.authority.leaves.issuance_test import batches, results_of

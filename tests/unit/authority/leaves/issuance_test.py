@@ -6,9 +6,10 @@ from datetime import UTC, datetime
 import pytest
 from cryptography import x509
 
-from caserver.acl.permissions import Caller
 from caserver.errors import CommitFailed, NotInitialized, NotLeader, ProviderUnavailable, Unavailable
-from caserver.operations.ca import (
+from caserver.pki.keys import public_key_der
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import (
     DROP_AFTER,
     LEAVES_MAX,
     IssuedLeaf,
@@ -18,10 +19,9 @@ from caserver.operations.ca import (
     SignLeaves,
     Terms,
 )
-from caserver.operations.request import Failure
-from caserver.pki.keys import public_key_der
-from caserver.state.commands import IssueLeaves
-from caserver.state.ledger import leaves
+from caserver.server.operations.request import Failure
+from caserver.server.state.machine.ledger import leaves
+from caserver.server.state.stored.commands import IssueLeaves
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.nodes import (

@@ -5,15 +5,15 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.api.documents.ca import Roots
-from caserver.authority.rotation.barred_roots import checked_restore, require_not_barred
-from caserver.environment import epoch_seconds
+from caserver.common.environment import epoch_seconds
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, WithdrawRoot
-from caserver.state.commands import BeginChange
-from caserver.state.held_keys import key_of
-from caserver.state.removals import ROOTS_MAX, bar_roots, barred_roots
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.documents.ca import Roots
+from caserver.server.authority.rotation.barred_roots import checked_restore, require_not_barred
+from caserver.server.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, WithdrawRoot
+from caserver.server.state.machine.removals import ROOTS_MAX, bar_roots, barred_roots
+from caserver.server.state.stored.commands import BeginChange
+from caserver.server.state.views.held_keys import key_of
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, active, build_node, running
 from tests.unit.authority.external_test import VAULT_A, put, scene

@@ -5,12 +5,12 @@ import json
 import pytest
 from cryptography import x509
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.operations.ca import ChangeConfiguration, InstallChain, UndoRotation
-from caserver.operations.grants import ChangeGrant, Names
 from caserver.pki.keys import pkcs8_pem
-from caserver.text.fields import Secret
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import ChangeConfiguration, InstallChain, UndoRotation
+from caserver.server.operations.grants import ChangeGrant, Names
 from tests.testkit.builders.company import Company
 from tests.testkit.rigs.nodes import DAY, active
 from tests.unit.authority.rotation.external_root_test import company, csr, install, node

@@ -8,13 +8,13 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from caserver.common.text.fields import Secret
+from caserver.common.text.pem import Block, certificates, ignored_in_chain
 from caserver.errors import InvalidConfig
-from caserver.operations.ca import ChangeConfiguration, InstallChain
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, LEAF_KEY_USAGE, load_certificate
 from caserver.pki.given_chain import read_chain
 from caserver.pki.keys import pkcs8_pem
-from caserver.text.fields import Secret
-from caserver.text.pem import Block, certificates, ignored_in_chain
+from caserver.server.operations.ca import ChangeConfiguration, InstallChain
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.builders.mesh import NOW
 from tests.testkit.rigs.nodes import TRUST_DOMAIN

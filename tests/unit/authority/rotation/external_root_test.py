@@ -11,11 +11,13 @@ import pytest_asyncio
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from caserver.acl.permissions import Caller
-from caserver.api.documents.ca import pem_bundle
-from caserver.authority.upkeep.forecast import is_urgent, notice
 from caserver.errors import InvalidConfig, NotFound
-from caserver.operations.ca import (
+from caserver.pki.certificates import LEAF_KEY_USAGE, describe, load_certificate
+from caserver.pki.keys import pkcs8_pem
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.documents.ca import pem_bundle
+from caserver.server.authority.upkeep.forecast import is_urgent, notice
+from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
     InstallChain,
@@ -25,12 +27,10 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.pki.certificates import LEAF_KEY_USAGE, describe, load_certificate
-from caserver.pki.keys import pkcs8_pem
-from caserver.state.apply import apply
-from caserver.state.commands import BeginChange, SetCSR, SetPendingKey
-from caserver.state.results import Reason
-from caserver.state.sealing import sealed_values
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.commands import BeginChange, SetCSR, SetPendingKey
+from caserver.server.state.stored.results import Reason
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.rigs.nodes import (

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from caserver.acl.permissions import Caller
 from caserver.errors import InvalidConfig
-from caserver.operations.ca import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
     Plan,
@@ -20,7 +20,7 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.state.sealing import sealed_values
+from caserver.server.state.machine.sealing import sealed_values
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.nodes import (

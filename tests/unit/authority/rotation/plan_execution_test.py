@@ -13,9 +13,10 @@ from copy import deepcopy
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
-from caserver.operations.ca import (
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
     Effect,
@@ -29,11 +30,10 @@ from caserver.operations.ca import (
     SignLeaves,
     UndoRotation,
 )
-from caserver.state.configuration import CAConfiguration
-from caserver.state.expiry import may_prune
-from caserver.state.model import RootID
-from caserver.state.settings import changes
-from caserver.text.fields import Secret
+from caserver.server.state.machine.expiry import may_prune
+from caserver.server.state.settings.comparison import changes
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import RootID
 from tests.testkit.builders.formats import open_stored
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock

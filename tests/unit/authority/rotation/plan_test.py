@@ -6,19 +6,19 @@ import pytest
 from cryptography.x509 import DNSName, NameConstraints
 from msgspec.structs import replace
 
-from caserver.authority.rotation.bridge import CrossSign, Without, bridge
-from caserver.authority.rotation.intent import Intent
-from caserver.authority.rotation.plan import plan_change
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.internode.keyring import Keyring
-from caserver.operations.ca import Effect, Plan
 from caserver.pki.certificates import describe
-from caserver.providers.ports import Inspection
-from caserver.providers.vault.settings import VaultConfiguration
-from caserver.state.configuration import CAConfiguration, seal
-from caserver.state.model import CARoot, CAState, Configuration, Effective, Index, RootID
-from caserver.state.sealed import Sealed
-from caserver.text.fields import Secret
+from caserver.server.authority.rotation.bridge import CrossSign, Without, bridge
+from caserver.server.authority.rotation.intent import Intent
+from caserver.server.authority.rotation.plan import plan_change
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.ca import Effect, Plan
+from caserver.server.providers.ports import Inspection
+from caserver.server.providers.vault.settings import VaultConfiguration
+from caserver.server.state.settings.configuration import CAConfiguration, seal
+from caserver.server.state.stored.model import CARoot, CAState, Configuration, Effective, Index, RootID
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import operator_root

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
 from caserver.errors import InvalidConfig
-from caserver.operations.ca import MakeCSR
-from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, RaiseLevel
-from caserver.state.model import KeyName
-from caserver.state.restore_apply import restored_state
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import MakeCSR
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.commands import AbortChange, ActivateRoot, BeginChange, RaiseLevel
+from caserver.server.state.stored.model import KeyName
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.states import NOW, applied, device_root, initialized, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock

@@ -7,21 +7,21 @@ import pytest
 import pytest_asyncio
 from msgspec import UNSET, structs
 
-from caserver.acl.permissions import Caller
-from caserver.api.documents.ca import Roots
-from caserver.audit.changes import described
-from caserver.authority.rotation.barred_roots import checked_restore, require_not_barred
-from caserver.authority.rotation.returning_root import terms_of
-from caserver.environment import epoch_seconds
+from caserver.common.environment import epoch_seconds
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.operations.ca import DistrustRoot, Effect, InstallChain, RotateRoot, UndoRotation, WithdrawRoot
 from caserver.pki.certificates import describe, format_time
 from caserver.pki.keys import pkcs8_pem
-from caserver.state.codec import decode_state, encode_state
-from caserver.state.commands import ActivateRoot, BeginReturn
-from caserver.state.model import BELOW_MAX, CAState
-from caserver.state.removals import bar_roots, barred_roots, remember_chain, withdrawn_ids
-from caserver.state.restore_apply import restored_state
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.documents.ca import Roots
+from caserver.server.audit.changes import described
+from caserver.server.authority.rotation.barred_roots import checked_restore, require_not_barred
+from caserver.server.authority.rotation.returning_root import terms_of
+from caserver.server.operations.ca import DistrustRoot, Effect, InstallChain, RotateRoot, UndoRotation, WithdrawRoot
+from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.machine.removals import bar_roots, barred_roots, remember_chain, withdrawn_ids
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.commands import ActivateRoot, BeginReturn
+from caserver.server.state.stored.model import BELOW_MAX, CAState
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.rigs.nodes import DAY, KEYRING, active, build_node, running

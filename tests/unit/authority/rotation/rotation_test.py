@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.authority.exclusive_tasks import ExclusiveTasks
+from caserver.common.text.fields import Secret
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -17,13 +17,13 @@ from caserver.errors import (
     ProviderRefused,
     ProviderUnavailable,
 )
-from caserver.operations.ca import ChangeConfiguration, Effect, IssuedLeaf, RotateRoot
 from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
 from caserver.pki.proof import Cell, Endpoint, prove
-from caserver.state.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
-from caserver.state.sealed import Sealed
-from caserver.text.fields import Secret
+from caserver.server.authority.exclusive_tasks import ExclusiveTasks
+from caserver.server.operations.ca import ChangeConfiguration, Effect, IssuedLeaf, RotateRoot
+from caserver.server.state.stored.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import key_pem

@@ -11,12 +11,14 @@ import pytest
 from msgspec import json
 from msgspec.structs import replace
 
-from caserver.acl.permissions import Caller
-from caserver.api.documents.ca import Roots
-from caserver.environment import epoch_seconds
+from caserver.common.environment import epoch_seconds
 from caserver.errors import InvalidConfig, ProviderUnavailable
-from caserver.node.leaf_cache import LeafCache
-from caserver.operations.ca import (
+from caserver.pki.certificates import describe, format_time
+from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.documents.ca import Roots
+from caserver.server.node.leaf_cache import LeafCache
+from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
     InstallChain,
@@ -28,13 +30,11 @@ from caserver.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.pki.certificates import describe, format_time
-from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
-from caserver.state.lifecycle import listed_until, rotation_at
-from caserver.state.lineage import root_of
-from caserver.state.links import NewChains
-from caserver.state.log import commit
-from caserver.state.model import HOUR
+from caserver.server.state.log import commit
+from caserver.server.state.stored.model import HOUR
+from caserver.server.state.views.lifecycle import listed_until, rotation_at
+from caserver.server.state.views.lineage import root_of
+from caserver.server.state.views.links import NewChains
 from tests.testkit.builders import mesh as pki
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.states import restores

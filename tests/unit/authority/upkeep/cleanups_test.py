@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.acl.permissions import Caller
 from caserver.errors import NotFound, NotLeader, PermissionDenied, ProviderUnavailable
-from caserver.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running

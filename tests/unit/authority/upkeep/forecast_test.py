@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from caserver.authority.upkeep.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
 from caserver.errors import ProviderUnavailable
-from caserver.operations.ca import Expiry
 from caserver.pki.certificates import format_time
-from caserver.state.commands import SetIntermediate
+from caserver.server.authority.upkeep.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
+from caserver.server.operations.ca import Expiry
+from caserver.server.state.stored.commands import SetIntermediate
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.rigs.nodes import DAY, Node, build_node, initial_configuration, leading_node, operator_root, running

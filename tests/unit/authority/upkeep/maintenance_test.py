@@ -6,15 +6,15 @@ from typing import TypeVar
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from caserver.authority.clock_guard import STEADY
-from caserver.authority.upkeep.forecast import fails_at
-from caserver.authority.upkeep.maintenance import CHECK_AGAIN, agenda
-from caserver.environment import epoch_seconds
+from caserver.common.environment import epoch_seconds
 from caserver.errors import ProviderUnavailable
-from caserver.raft.ports import Leadership
-from caserver.state.commands import AbortChange, ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
-from caserver.state.lifecycle import EXPIRED_AT_ONCE
-from caserver.state.model import CAState
+from caserver.server.authority.clock_guard import STEADY
+from caserver.server.authority.upkeep.forecast import fails_at
+from caserver.server.authority.upkeep.maintenance import CHECK_AGAIN, agenda
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.stored.commands import AbortChange, ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.lifecycle import EXPIRED_AT_ONCE
 from tests.testkit.builders.fleets import with_fleet
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.rigs.nodes import (

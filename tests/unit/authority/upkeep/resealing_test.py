@@ -3,13 +3,13 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
-from caserver.authority.clock_guard import STEADY
-from caserver.authority.upkeep.maintenance import CHECK_AGAIN, RESEAL_RETRY
-from caserver.internode.keyring import Keyring
-from caserver.raft.ports import KeyReport
-from caserver.state.commands import Reseal
-from caserver.state.sealed import Sealed
-from caserver.state.sealing import keys_in_state, sealed_values
+from caserver.server.authority.clock_guard import STEADY
+from caserver.server.authority.upkeep.maintenance import CHECK_AGAIN, RESEAL_RETRY
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.ports import KeyReport
+from caserver.server.state.machine.sealing import keys_in_state, sealed_values
+from caserver.server.state.stored.commands import Reseal
+from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.rigs.nodes import Node, build_node, operator_root, running
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from caserver.acl.permissions import Caller
-from caserver.environment import epoch_seconds
-from caserver.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
-from caserver.state.lifecycle import listed_until
+from caserver.common.environment import epoch_seconds
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
+from caserver.server.state.views.lifecycle import listed_until
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.nodes import DAY, active, leading_node, operator_root

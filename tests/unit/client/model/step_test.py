@@ -10,8 +10,8 @@ from caserver.client.model.answer import Root, Shown
 from caserver.client.model.chains import LEAD
 from caserver.client.model.clocks import Now
 from caserver.client.model.step import Failed, Signed, begin, root_problem, step, time_problem
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import describe
-from caserver.text.fields import Secret
 from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, leaf, order, root
 from tests.testkit.keys import key_pem
 

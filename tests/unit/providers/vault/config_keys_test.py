@@ -10,14 +10,14 @@ import msgspec
 import pytest
 from msgspec import structs
 
+from caserver.common.text.fields import REDACTED, Secret
+from caserver.common.text.text_files import decode
 from caserver.errors import InvalidConfig
-from caserver.internode.keyring import Keyring
-from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
-from caserver.state.configuration import CAConfiguration, same_meaning, seal
-from caserver.state.model import HOUR
-from caserver.state.settings import not_in_force
-from caserver.text.fields import REDACTED, Secret
-from caserver.text.text_files import decode
+from caserver.server.keys.keyring import Keyring
+from caserver.server.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
+from caserver.server.state.settings.comparison import not_in_force
+from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, seal
+from caserver.server.state.stored.model import HOUR
 from tests.testkit.builders import saved
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 from tests.testkit.judges.leaks import leaks

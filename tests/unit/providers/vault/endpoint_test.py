@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.providers.vault.endpoint import resolve
-from caserver.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
-from caserver.text.fields import Secret
+from caserver.server.providers.vault.endpoint import resolve
+from caserver.server.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
 
 ADDRESS = "https://vault.example.com:8200"
 

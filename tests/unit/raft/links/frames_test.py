@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.raft.links.frames import FRAME_BYTES_MAX, Frames, Malformed, frame
+from caserver.server.raft.links.frames import FRAME_BYTES_MAX, Frames, Malformed, frame
 
 
 class Wire(asyncio.Transport):

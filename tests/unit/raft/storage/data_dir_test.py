@@ -7,11 +7,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.errors import Corrupt
-from caserver.internode.keyring import Keyring
-from caserver.internode.membership import Membership
-from caserver.raft.storage import recovery, snapshot_file
-from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.raft.storage.journal import JOURNAL_FILE, REMEDY
+from caserver.server.internode.membership import Membership
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.storage import recovery, snapshot_file
+from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
+from caserver.server.raft.storage.journal import JOURNAL_FILE, REMEDY
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, write_snapshot
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.disk import PosixDisk
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.resource_limits import files_limited_to, no_more_descriptors
 

@@ -7,12 +7,21 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.internode.keyring import Keyring
-from caserver.raft.entries import Configuration, Removal, control
-from caserver.raft.storage import snapshot_file
-from caserver.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.raft.storage.journal import JOURNAL_FILE, Journal
-from caserver.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install, is_new
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.entries import Configuration, Removal, control
+from caserver.server.raft.storage import snapshot_file
+from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
+from caserver.server.raft.storage.journal import JOURNAL_FILE, Journal
+from caserver.server.raft.storage.recovery import (
+    EXPORT,
+    Export,
+    Import,
+    RecoveryRefused,
+    choose,
+    export,
+    install,
+    is_new,
+)
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, Register, open_journal, unexpected, write_snapshot
 

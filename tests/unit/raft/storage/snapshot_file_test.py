@@ -4,9 +4,9 @@ import msgspec
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.internode.keyring import Keyring
-from caserver.raft.entries import Entry
-from caserver.raft.storage import snapshot_file
+from caserver.server.keys.keyring import Keyring
+from caserver.server.raft.entries import Entry
+from caserver.server.raft.storage import snapshot_file
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, snapshot_of, write_snapshot
 

@@ -1,0 +1,55 @@
+"""Pauses between the attempts of a step that fails."""
+
+from __future__ import annotations
+
+from math import inf
+
+from caserver.common.environment import Clock, Entropy
+
+
+class Backoff:
+    """A pause that doubles with each failure, from ``first`` to ``longest`` seconds.
+
+    With ``entropy``, each pause is multiplied by a random factor within ``jitter``.
+    """
+
+    def __init__(
+        self, first: float, longest: float, entropy: Entropy | None = None, jitter: tuple[float, float] = (0.5, 1.0)
+    ) -> None:
+        self._first, self._longest = first, longest
+        self._entropy, self._jitter = entropy, jitter
+        self._pause = first
+
+    def next(self, at_most: float = inf) -> float:
+        """Return the seconds to wait after a failure. ``at_most`` shortens this pause, and the doubling continues from it."""
+        pause = min(self._pause, at_most)
+        self._pause = min(2 * pause, self._longest)
+        return pause if self._entropy is None else pause * self._entropy.uniform(*self._jitter)
+
+    def reset(self) -> None:
+        """Forget all failures."""
+        self._pause = self._first
+
+
+class RetryTimer:
+    """A backoff for a loop that does other work during the pause."""
+
+    def __init__(self, clock: Clock, first: float, longest: float) -> None:
+        self._clock = clock
+        self._backoff = Backoff(first, longest)
+        self._until = -inf
+        self.error = ""  # of the latest attempt; empty if it succeeded
+
+    @property
+    def remaining(self) -> float:
+        """Seconds until the next attempt."""
+        return max(0.0, self._until - self._clock.monotonic())
+
+    def failed(self, error: str) -> None:
+        """Begin the next pause."""
+        self.error, self._until = error, self._clock.monotonic() + self._backoff.next()
+
+    def reset(self) -> None:
+        """Forget all failures."""
+        self.error, self._until = "", -inf
+        self._backoff.reset()

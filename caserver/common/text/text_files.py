@@ -1,0 +1,204 @@
+"""Read text files as editors, shells and other programs save them.
+
+People also give a secret in place of the path of its file. ``checked_path`` refuses that, and never repeats the value.
+"""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import os
+import re
+import shlex
+import sys
+from contextlib import nullcontext
+from pathlib import Path
+from typing import BinaryIO, NoReturn
+
+from caserver.common.text import pem
+from caserver.common.text.fields import REDACTED, Fields, Secret
+
+MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
+_CONTENT_MAX = 4096  # characters that are searched in place of a path
+_MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
+    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
+    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
+)
+_DER = (b"\x30\x81", b"\x30\x82", b"\x30\x77\x02")  # a long SEQUENCE, or an EC key on P-256
+_STRING = re.compile(r'"(?>(?:[^"\\]|\\.)*)(")?')  # also one that does not end
+_COMMENT = re.compile(r"(?<!\S)(?:#|//|/\*)")
+# Forms that no path has. The first four are also found behind a directory, which a caller may have put in front.
+_CONTENTS = (
+    (r"caserver-join-[0-9]+/.*:[0-9]", "a join string"),
+    (r"-----BEGIN|PRIVATE KEY-----|LS0tLS1CRUdJTi", "PEM"),
+    (r"eyJ[\w-]{8,}\.[\w-]+\.", "a JWT"),
+    (r"\bhv[sbr]\.[\w-]{20}|\b[sbr]\.[A-Za-z0-9]{24}", "a token of Vault"),
+    (r"^[\"']?[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}[\"']?$", "a token or secret ID"),
+    (r"[A-Za-z0-9+/]{38}=(?![\w/.-])|^M[A-Za-z0-9+/\s]{60,}=*$|^(?=.*[0-9])[A-Za-z0-9]{20,}$", "a secret"),
+    (r'^\{\s*"', "JSON"),
+)
+
+
+class Unreadable(OSError):
+    """A file cannot be used. ``strerror`` is the cause, and never quotes the content."""
+
+    def __init__(self, path: Path | str, cause: str, remedy: str, errno: int | None = None) -> None:
+        super().__init__(errno, cause, str(path))
+        self.problem, self.remedy = f"cannot read {path} ({cause})", remedy
+
+    def __str__(self) -> str:
+        return f"{self.problem}; {self.remedy}"
+
+
+class NotAPath(Unreadable):
+    """The content of a file was given in place of its path. The error holds no part of it."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(REDACTED, cause, "write the content into a file, and give the path of that file")
+
+
+def content_kind(given: str) -> str:
+    """Return what ``given`` looks like, such as "a JWT", if that is the content of a file and not a path."""
+    text = given.strip()[:_CONTENT_MAX]
+    return next((kind for pattern, kind in _CONTENTS if re.search(pattern, text)), "")
+
+
+def checked_path(given: str | Path, *, any_form: bool = False, within: Path | None = None) -> Path:
+    """Return a path that messages may repeat; NotAPath if there is no such file, and it may be the secret itself.
+
+    ``any_form`` is for passwords, PINs and other secrets without a form of their own. A missing file then needs a
+    directory: an existing one, or one that is absolute and below the root. A relative path begins at ``within``.
+    """
+    path, kind = Path(within or "", given), content_kind(str(given))
+    is_placed = path.parent.name and (path.is_absolute() or os.path.isdir(path.parent))  # noqa: PTH112 - never raises
+    is_placed = is_placed or str(given).startswith("./")  # which Path drops
+    if (kind or "\n" in str(given).strip() or (any_form and not is_placed)) and not os.path.lexists(path):
+        raise NotAPath(
+            f"this looks like {kind}: it is the content, not a file"
+            if kind
+            else "there is no such file; its name is not shown, because it may be the secret itself"
+        ) from None  # a traceback would show the path in the error of ``open``
+    return path
+
+
+def path_setting(fields: Fields, key: str, *, any_form: bool = False) -> Path | None:
+    """Return the ``checked_path`` in a setting; None if there is none, or after a fault."""
+    text = fields.text(key)
+    try:
+        return checked_path(text, any_form=any_form) if text else None
+    except NotAPath as exc:
+        fields.fault(key, str(exc.strerror), exc.remedy)
+        return None
+
+
+def open_binary(file: Path) -> BinaryIO:
+    """Open a file; Unreadable."""
+    try:
+        return file.open("rb")
+    except OSError as exc:
+        _refuse(file, exc)
+
+
+def _refuse(path: Path | str, exc: OSError) -> NoReturn:
+    checked_path(path)
+    raise Unreadable(path, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+
+
+def read_bytes(file: Path | None, limit: int = MAX_BYTES) -> bytes:
+    """Return the content of a file or, for None, of standard input; Unreadable. ``limit`` is a multiple of 1 MiB."""
+    path = file or "standard input"
+    try:
+        with nullcontext(sys.stdin.buffer) if file is None else file.open("rb") as source:
+            raw = source.read(limit + 1)
+    except OSError as exc:
+        _refuse(path, exc)
+    if len(raw) > limit:
+        raise Unreadable(path, f"larger than {limit >> 20} MiB", "check that this is the right file")
+    return raw
+
+
+def read_text(
+    file: Path | None, *, may_be_empty: bool = False, limit: int = MAX_BYTES, may_be_der: bool = False
+) -> str:
+    """Return the text of a file or, for None, of standard input; Unreadable. ``limit`` is in bytes, a multiple of 1 MiB."""
+    return as_text(read_bytes(file, limit), file or "standard input", may_be_empty=may_be_empty, may_be_der=may_be_der)
+
+
+def as_text(raw: bytes, path: Path | str, *, may_be_empty: bool = False, may_be_der: bool = False) -> str:
+    """Like ``read_text``, for the content of a file."""
+    text = (may_be_der and der_as_pem(raw)) or decode(raw)
+    if problem := _encoding_problem(text):
+        if raw.startswith(_DER):
+            remedy = f"openssl x509 -inform DER -in {shlex.quote(str(path))} (pkey for a key, req for a CSR); or with openssl pkcs12 -nodes"
+            raise Unreadable(path, "it is binary, such as DER or PKCS#12, not PEM", f"convert it with: {remedy}")
+        raise Unreadable(path, problem, "save it as UTF-8")
+    if not (may_be_empty or text.strip()):
+        raise Unreadable(path, "it is empty", "check the command that wrote it")
+    return text
+
+
+def der_as_pem(raw: bytes) -> str | None:
+    """Return a binary certificate or PKCS#7 as a PEM block; None for text."""
+    return pem.Block("PKCS7", base64.b64encode(raw).decode()).pem if raw.startswith((*_DER, b"\x30\x80")) else None
+
+
+def decode(raw: bytes) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, without the byte order mark and with line feeds. Invalid bytes become U+FFFD."""
+    unmarked = "utf-16-be" if raw[:1] == b"\0" else "utf-16-le" if raw[1:2] == b"\0" else "utf-8"
+    encoding = next((name for marks, name in _MARKS if raw.startswith(marks)), unmarked)
+    return raw.decode(encoding, "replace").lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _encoding_problem(text: str) -> str | None:
+    """Letters of an unknown encoding are accepted only where they mean nothing: in comments and beside PEM blocks."""
+    if "\0" in text:
+        return "it is not text"
+    is_pem, is_value = "-----BEGIN " in text, "\n" not in text.strip()  # a password may look like a comment
+    for number, line in enumerate(text.split("\n"), 1):
+        if "\ufffd" in line:
+            before = _STRING.sub(lambda found: "" if found[1] else '"', line.partition("\ufffd")[0])
+            code, *comment = _COMMENT.split(before, maxsplit=1)
+            if is_value or '"' in code or not (comment or is_pem):
+                return f"line {number} is not UTF-8 text"
+    return None
+
+
+def read_certificates(path: Path) -> str:
+    """Return the certificates in a file as clean PEM; Unreadable if there is none."""
+    return _certificates(path, read_text(path))
+
+
+def read_key(path: Path) -> Secret:
+    """Return the private key in a file as clean PEM; Unreadable unless there is exactly one."""
+    remedy = f"give one unencrypted key in PEM, as `openssl pkey -in {shlex.quote(str(path))}` prints it"
+    text = read_text(path)
+    try:
+        return Secret(pem.private_key(text))
+    except ValueError as exc:
+        raise Unreadable(path, str(exc), remedy) from None
+
+
+def read_directory(directory: Path) -> str:
+    """Return the certificates of all files in a directory that have some; Unreadable."""
+    try:
+        files = sorted(each for each in directory.iterdir() if each.is_file())
+    except OSError as exc:
+        _refuse(directory, exc)
+    texts = ((each, read_text(each, may_be_empty=True)) for each in files)
+    return "".join(_certificates(path, text) for path, text in texts if pem.has_certificate(text))
+
+
+def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
+    """Return the certificates of a CA file and a directory; Unreadable if a given directory leaves nothing to trust."""
+    texts = (read_certificates(file) if file else "", read_directory(directory) if directory else "")
+    found = [*filter(None, texts)]
+    if directory is not None and not found:
+        raise Unreadable(directory, "it has no certificate", "put CA certificates in PEM there")
+    return found
+
+
+def _certificates(path: Path, text: str) -> str:
+    try:
+        return "".join(pem.certificates(text))
+    except ValueError as exc:
+        raise Unreadable(path, str(exc), "give a file with certificates in PEM") from None

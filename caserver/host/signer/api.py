@@ -1,0 +1,106 @@
+"""The API of Kubernetes, as far as the signer needs it. ``Transport`` carries the bytes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager
+from http import HTTPStatus
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+
+from caserver.host.signer.objects import GROUP, VERSIONS, Object, Page, Resources
+
+JSON = "application/json"
+_METADATA = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
+_RUNNING = "status.phase!=Succeeded,status.phase!=Failed"
+_PAGE = 250  # objects in an answer
+_T = TypeVar("_T")
+
+
+class KubernetesError(Exception):
+    """A call has failed. ``status`` is 0 without an answer."""
+
+    def __init__(self, text: str, status: int = 0) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class Transport(Protocol):
+    """Sends requests to an API server; KubernetesError unless they succeed."""
+
+    async def call(self, method: str, path: str, query: Mapping[str, str], body: bytes | None, accept: str) -> bytes:
+        """Return the body of the answer."""
+        ...
+
+    def stream(
+        self, path: str, query: Mapping[str, str], seconds: float
+    ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Open a watch, whose lines must end within ``seconds``."""
+        ...
+
+    def time(self) -> float:
+        """Return the epoch seconds of the API server, as of its last answer. The own clock may be wrong."""
+        ...
+
+
+class Kubernetes:
+    """One cluster."""
+
+    def __init__(self, transport: Transport) -> None:
+        self.transport = transport
+        self._uid = ""
+
+    async def read(self, path: str, kind: type[_T], query: Mapping[str, str] | None = None, accept: str = JSON) -> _T:
+        """Return an object."""
+        return decoded(await self.transport.call("GET", path, query or {}, None, accept), kind)
+
+    async def find(self, path: str, kind: type[_T]) -> _T | None:
+        """Return an object, or None if there is none."""
+        try:
+            return await self.read(path, kind)
+        except KubernetesError as exc:
+            if exc.status != HTTPStatus.NOT_FOUND:
+                raise
+            return None
+
+    async def write(self, method: str, path: str, document: Mapping[str, Any]) -> None:
+        """Create or replace an object."""
+        await self.transport.call(method, path, {}, msgspec.json.encode(document), JSON)
+
+    async def version_of(self, resource: str) -> str:
+        """Return the newest version in which the cluster offers a resource of certificates."""
+        for version in VERSIONS:
+            offered = await self.find(f"/apis/{GROUP}/{version}", Resources)
+            if offered and any(each.name == resource for each in offered.resources):
+                return version
+        raise KubernetesError(
+            f"this cluster offers no {resource}; before Kubernetes 1.37 they need feature gates, see `caserver help pods`"
+        )
+
+    async def uid(self) -> str:
+        """Return a name of the cluster that no other one has."""
+        self._uid = self._uid or (await self.read("/api/v1/namespaces/kube-system", Object)).metadata.uid
+        return self._uid
+
+    async def pages(self, path: str, selector: str, accept: str = JSON) -> AsyncIterator[Page]:
+        """Yield the list of the objects with some fields. It has every change from before the call."""
+        query = {"fieldSelector": selector, "limit": str(_PAGE)}
+        while True:
+            yield (page := await self.read(path, Page, query, accept))
+            if not page.metadata.continue_:
+                return
+            query["continue"] = page.metadata.continue_
+
+    async def running_pods(self, namespace: str) -> set[str]:
+        """Return the UIDs of the pods that have not ended."""
+        pages = self.pages(f"/api/v1/namespaces/{namespace}/pods", _RUNNING, _METADATA)
+        return {decoded(each, Object).metadata.uid async for page in pages for each in page.items or ()}
+
+
+def decoded(data: bytes | msgspec.Raw, kind: type[_T]) -> _T:
+    """Decode an answer; KubernetesError if it has another shape."""
+    try:
+        return msgspec.json.decode(data, type=kind)
+    except ValueError as exc:
+        raise KubernetesError(f"the API server has sent an unexpected {kind.__name__}: {exc}") from exc

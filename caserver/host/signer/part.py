@@ -1,0 +1,70 @@
+"""One of the signer's loops, and its latest problem."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import structlog
+
+from caserver.client.client import ClientError
+from caserver.client.servers import Servers
+from caserver.common.backoff import Backoff
+from caserver.common.environment import Clock, Entropy, Workers
+from caserver.host.signer.api import Kubernetes, KubernetesError
+from caserver.host.signer.settings import Settings
+
+_RETRY = (0.5, 5.0)  # seconds until the first and the last repetition of a failed round
+
+_log = structlog.get_logger("caserver.signer")
+
+
+@dataclass(frozen=True)
+class Means:
+    """The settings and the surroundings that all loops share."""
+
+    settings: Settings
+    kubernetes: Kubernetes
+    servers: Servers  # its calls block, so they run in ``workers``
+    clock: Clock
+    entropy: Entropy
+    workers: Workers
+
+    async def cluster(self) -> str:
+        """Return the name under which the servers know the pods. A copy of a cluster differs by ``cluster_name``."""
+        return f"{await self.kubernetes.uid()}.{self.settings.cluster_name}"
+
+
+class Part:
+    """Repeats a round of work for ever. No failure ends it."""
+
+    def __init__(self, means: Means, name: str, task: str) -> None:
+        """``task`` continues the words "cannot" in the log."""
+        self.name, self._task = name, task
+        self.problem = ""
+        self._clock, self._backoff = means.clock, Backoff(*_RETRY, means.entropy)
+
+    async def repeat(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Call ``work`` again and again, after a failure with a backoff."""
+        while True:
+            try:
+                await work()
+                continue
+            except (ClientError, KubernetesError) as exc:
+                self._note(f"{exc}; {exc.remedy}" if isinstance(exc, ClientError) and exc.remedy else str(exc))
+            except Exception as exc:  # noqa: BLE001 - it is logged
+                _log.exception("unexpected error", part=self.name)
+                self._note(repr(exc))
+            await self._clock.sleep(self._backoff.next())
+
+    def works(self) -> None:
+        """End the problem."""
+        self._backoff.reset()
+        if self.problem:
+            self.problem = ""
+            _log.info(f"can {self._task} again")
+
+    def _note(self, problem: str) -> None:
+        if problem != self.problem:
+            self.problem = problem
+            _log.warning(f"cannot {self._task}", error=problem)

@@ -1,0 +1,150 @@
+"""How the agent calls the servers of the CA: addresses, TLS, and where its ACL token comes from."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Protocol
+
+from msgspec import Struct
+
+from caserver.client.authorities import Authorities
+from caserver.client.client import Answer, Client, ClientError, ClientSettings
+from caserver.client.leaf import Identities
+from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
+from caserver.common.environment import SystemClock
+from caserver.common.telemetry import logs
+from caserver.errors import InvalidConfig
+
+KEY_FILE = "host.key"  # in the state directory
+
+
+class ClocksDiffer(ClientError):
+    """A join was refused, and may work when a clock has been corrected."""
+
+
+class PlatformLogin(Struct, frozen=True):
+    """Log in with a JWT of the platform."""
+
+    auth_method: str
+    bearer_token_file: Path
+
+
+class HostKey(Struct, frozen=True):
+    """Log in with the key of this host, which joins with a join token."""
+
+    join_token_file: Path
+    key_file: Path
+
+
+@dataclass(frozen=True)
+class JoinedHost:
+    """Log in with the key in the state directory, which also names the servers; see ``joining``."""
+
+    state_dir: Path
+    join_file: Path | None
+    joined: Answer | None = field(default=None, compare=False, repr=False)  # just now; it has the first token
+    retry: Access | None = field(
+        default=None, compare=False, repr=False
+    )  # as configured, for a join that may still work
+
+
+class Access(Struct, frozen=True):
+    """The settings of the calls."""
+
+    servers: tuple[str, ...]  # for a joined host, empty until its state directory is read
+    client: ClientSettings  # TLS, and the token if there are no other credentials
+    credentials: Path | PlatformLogin | HostKey | JoinedHost | None = None  # a path is that of a file with the token
+    authorities: tuple[str, ...] = ()  # of a joined host
+    host: str = ""  # names the join string that it applied last
+    follows: bool = False  # whether it learns the servers from the cluster
+    inherited: tuple[str, ...] = ()  # hashes of leaves from before the join; another machine may have their keys
+
+
+class Logged(Protocol):
+    """The settings of a process that concern its log."""
+
+    @property
+    def access(self) -> Access:
+        """Its token never appears."""
+
+    @property
+    def log_level(self) -> str:
+        """The lowest level."""
+
+    @property
+    def log_json(self) -> bool:
+        """Whether lines are JSON."""
+
+
+def configure_logs(settings: Logged) -> None:
+    """Log as the settings say, and never the token."""
+    token = settings.access.client.token
+    logs.configure(
+        level=settings.log_level,
+        as_json=settings.log_json,
+        node=socket.gethostname(),
+        clock=SystemClock(),
+        secrets=() if token is None else (token,),
+    )
+
+
+def leaf_hashes(identities: Identities) -> tuple[str, ...]:
+    """Name the leaves for ``Access.inherited``."""
+    return tuple(hashlib.sha256(each.chain[0]).hexdigest() for each in identities.leaves.values())
+
+
+def check_tls(access: Access) -> None:
+    """Raise InvalidConfig if the files for HTTPS cannot be used."""
+    try:
+        for each in access.servers:
+            Client(replace(access.client, address=each)).check_tls()
+    except ClientError as exc:
+        raise InvalidConfig(f"ca_file {access.client.ca_file}: {exc}; {exc.remedy}") from exc
+
+
+def servers_of(
+    access: Access,
+    credentials: Credentials | None = None,
+    authorities: Authorities | None = None,
+    on_list: Callable[[], object] | None = None,
+    runtime: Runtime = SYSTEM,
+) -> Servers:
+    """Return the servers. Each host begins at another one. With ``on_list``, they follow the list of the cluster."""
+    start = int(runtime.entropy.uniform(0, len(access.servers)))
+    return Servers(
+        access.servers,
+        settings=access.client,
+        credentials=credentials,
+        start=start,
+        authorities=authorities,
+        on_list=on_list,
+        runtime=runtime,
+    )
+
+
+def credentials_of(access: Access, call: Callable[..., Answer], runtime: Runtime = SYSTEM) -> Credentials:
+    """Return the source of the token; ``call`` sends a login."""
+    given = access.credentials
+    if given is None:
+        return FixedToken(access.client.token)
+    if isinstance(given, Path):
+        return TokenFile(given)
+    # Imported here because most agents need no login.
+    from caserver.client.login import AuthMethodLogin, HostLogin, Login  # noqa: PLC0415
+
+    clock, entropy = runtime.clock, runtime.entropy
+    if isinstance(given, JoinedHost):
+        login = Login(call, HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy), runtime=runtime)
+        if given.joined is not None:
+            login.take(given.joined)
+        return login
+    if isinstance(given, HostKey):
+        return Login(
+            call, HostLogin(given.join_token_file, given.key_file, clock=clock, entropy=entropy), runtime=runtime
+        )
+    return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file), runtime=runtime)

@@ -1,0 +1,258 @@
+"""The setting ``check``: look at the running program, because a reload may succeed and load nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from collections.abc import Callable, Sequence
+from math import inf
+from pathlib import Path
+from typing import Protocol
+
+import structlog
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec import Struct
+
+from caserver.client.effect import Chain, Roots, Tags, path_of
+from caserver.client.leaf import Leaf
+from caserver.client.model.leaves import names_of
+from caserver.client.probe import Handshake, UnusableIdentity
+from caserver.common.backoff import Backoff
+from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.text.fields import Secret
+from caserver.host.workload.commands import RETRY
+from caserver.host.workload.given import Given, read_given, write_given
+from caserver.host.workload.settings import Workload
+from caserver.pki import peer_roots
+from caserver.pki.certificates import read_all
+from caserver.pki.effect_report import Obstacle
+
+GRACE = 8.0  # seconds that a program may need to load its files, or to start
+_SOON = (0.25, 1.0)  # seconds until the first and the last repetition within that time
+_FAILING, _ROUTINE = 3.0, 30.0  # seconds between two looks afterwards
+_RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
+_FORMER_MAX = 4  # identities of earlier times that are kept
+
+_log = structlog.get_logger("caserver.workload")
+
+
+class Prober(Protocol):
+    """Makes handshakes with one program, like ``Probe``."""
+
+    def shake(
+        self, server_name: str, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+    ) -> Handshake:
+        """Make one handshake."""
+        ...
+
+
+class _Sight(Struct, frozen=True):
+    """The result of one look."""
+
+    chain: Chain = ()  # empty without a handshake
+    has_roots: bool | None = None  # None if the program does not show them
+    error: str = ""
+    is_proof: bool = False  # the look would have found a withdrawn root
+
+
+class Check:
+    """Compares one program with the identity that it has been given."""
+
+    def __init__(
+        self,
+        workload: Workload,
+        probe: Prober,
+        *,
+        repeat: Callable[[tuple[str, ...]], object],
+        on_change: Callable[[], object],
+        clock: Clock,
+        workers: Workers,
+        files: Sequence[Path],
+        before: Check | None = None,
+    ) -> None:
+        """``repeat`` runs one of the commands of the workload again.
+
+        ``files`` keep the former identities. So does ``before``, the check of this service under the former settings.
+        """
+        self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
+        self._clock, self._workers, self._files = clock, workers, files
+        self._given: Given | None = None
+        self._saved: Given | None = None
+        self._is_loading, self._changed = True, asyncio.Event()
+        self._former: dict[Tags, Given] = {}  # the last identity below each root
+        self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+        self.chain: Chain | None = None  # what the program has; None if that is unknown
+        self.roots: Roots | None = None
+        self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
+        self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
+        self.obstacle: Obstacle | None = None
+        for each in before.identities if before else ():
+            self._remember(each)
+
+    @property
+    def identities(self) -> list[Given]:
+        """The former identities, and then the present one."""
+        return [*self._former.values(), *filter(None, [self._given])]
+
+    @property
+    def is_first_look_due(self) -> bool:
+        """Whether a first result will come."""
+        has_result = self.chain is not None or self.obstacle is not None
+        return self._given is not None and not (self._is_loading or has_result)
+
+    def expect(self, given: Given | None, *, is_loading: bool) -> None:
+        """Name the identity that the program should have. While a command for it is due, a look would prove nothing."""
+        if (given, is_loading) == (self._given, self._is_loading):
+            return
+        if given != self._given:
+            self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+            if self._given is not None:
+                self._remember(self._given)
+        self._given, self._is_loading = given, is_loading
+        self._changed.set()
+
+    def _remember(self, given: Given) -> None:
+        """Keep the last leaf of each root. After a withdrawal, only such a leaf shows that its root is gone."""
+        if root := path_of(given.leaf.chain, given.bundle)[:1]:
+            self._former.pop(root, None)
+            self._former[root] = given
+        self._former = dict([*self._former.items()][-_FORMER_MAX:])
+
+    async def run(self) -> None:
+        """Look after each change, and from time to time, until cancelled."""
+        await self._recall()
+        while True:
+            self._changed.clear()
+            await self._save()
+            if self._given is not None and not self._is_loading:
+                await self._follow(self._given)
+                continue
+            await wait_at_most(self._clock, RETRY[1], self._changed.wait())
+            if not self._changed.is_set():  # the last result is too old
+                self.obstacle = None
+                self._on_change()
+                await self._changed.wait()
+
+    async def _recall(self) -> None:
+        saved, now = await self._workers.run(read_given, self._files), self._clock.now().timestamp()
+        newer, self._former = self._former.values(), {}
+        for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
+            self._remember(each)
+
+    async def _save(self) -> None:
+        if self._given is not None and self._given != self._saved:
+            self._saved = self._given
+            await self._workers.run(write_given, self._files, self.identities)
+
+    async def _follow(self, given: Given) -> None:
+        """Look until the expectation changes."""
+        soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
+        while not self._changed.is_set():
+            seen = await self._workers.run(self._look, given, [*self._former.values()], proven)
+            if self._changed.is_set():
+                return
+            now, is_loaded = self._clock.monotonic(), seen.chain == given.leaf.chain and seen.has_roots is not False
+            if is_loaded or now >= alarm_at:
+                self._note(given, seen, is_loaded=is_loaded)
+            if is_loaded:
+                soon.reset()
+                proven, alarm_at, pause = seen, now + _ROUTINE + GRACE, _ROUTINE
+            else:
+                proven, pause = None, soon.next() if now < alarm_at else _FAILING
+            await wait_at_most(self._clock, pause, self._changed.wait())
+
+    def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
+        roots, before = frozenset(given.bundle.roots), self.obstacle
+        self.chain = seen.chain or self.chain
+        if is_loaded:
+            self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
+            self.rules_out_former = self.shows_roots and seen.is_proof
+        elif seen.chain:
+            self.obstacle = Obstacle.NOT_LOADED
+            if seen.has_roots:
+                self.roots = roots
+            elif seen.has_roots is False and self.roots == roots:
+                self.roots = None
+            self._run_again(has_leaf=seen.chain == given.leaf.chain, has_roots=seen.has_roots)
+        else:
+            self.obstacle = Obstacle.CHECK_FAILED
+        self._on_change()
+        if self.obstacle != before:
+            self._log_change(given, seen)
+
+    def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
+        now, workload = self._clock.monotonic(), self._workload
+        if now < self._repeat_at:
+            return
+        self._repeat_at = now + self._reloads.next()
+        if has_roots is False and workload.roots_command and self._restarts < _RESTARTS_MAX:
+            self._restarts += 1
+            self._repeat(workload.roots_command)
+        elif workload.command and not (has_leaf and workload.roots_command):
+            self._repeat(workload.command)
+
+    def _log_change(self, given: Given, seen: _Sight) -> None:
+        log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._workload.check or ("", "")))
+        if self.obstacle is None:
+            log.info("the program has its identity again")
+        elif self.obstacle == Obstacle.CHECK_FAILED:
+            log.warning("cannot check the program", error=seen.error)
+        else:
+            part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
+            log.warning("the program has not loaded its identity", outdated=part)
+
+    # -- in a worker thread
+
+    def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
+        """``proven`` is an earlier look that found this identity. It saves handshakes that the program would log as refused."""
+        leaf, name = given.leaf, _server_name(given.leaf, self._workload)
+        roots = _loaded(given.bundle.roots)
+        gone = _loaded([*{der for each in former for der in each.bundle.roots} - {*given.bundle.roots}])
+
+        def accepts(chain: peer_roots.Chain, key: Secret) -> bool:
+            pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
+            for _ in range(2):  # a program that ends just now hangs up like one that refuses us, but only once
+                again = self._probe.shake(name, pem, key, waits=True)
+                if again.error is not None and not again.chain:  # it has not seen our chain
+                    raise again.error
+                if not again.has_hung_up:
+                    return again.error is None
+            return False
+
+        try:
+            first = self._probe.shake(name, leaf.chain_pem, leaf.key)
+            if not first.chain:
+                return _Sight(error=str(first.error or "it shows no certificate"))
+            served = peer_roots.without_roots(read_all(first.chain), _loaded(leaf.chain), roots)
+            chain = tuple(each.public_bytes(Encoding.DER) for each in served)
+            others = _loaded([der for each in given.foreign for der in each.roots])
+            has_roots = peer_roots.names_roots(first.request, roots, gone, others)
+            is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
+            if has_roots is None and first.request and chain == leaf.chain:
+                now = self._clock.now().timestamp()
+                earlier = [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
+                own, is_proof = (_loaded(leaf.chain), leaf.key), bool(peer_roots.only_below(gone, roots, earlier))
+                has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
+        except (OSError, ValueError, UnusableIdentity) as exc:
+            return _Sight(error=str(exc))
+        return _Sight(chain, has_roots, is_proof=is_proof)
+
+
+def _loaded(certificates: Sequence[bytes]) -> list[x509.Certificate]:
+    return [*map(x509.load_der_x509_certificate, certificates)]
+
+
+def _server_name(leaf: Leaf, workload: Workload) -> str:
+    """Return a name that clients ask for. Under another one, a program may show the certificate of another service."""
+    host = workload.check[0] if workload.check else ""
+    names = sorted(each for each in names_of(leaf) if not (each.startswith("*") or _is_address(each)))
+    return host if host in names or not names else names[0]
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

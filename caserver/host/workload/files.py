@@ -1,0 +1,365 @@
+"""The files of one service: certificate, key, roots, and the same in other forms.
+
+Each version has a directory of its own, which only a repair changes. The link ``current`` leads to the newest one; one rename
+exchanges it. The other names are links through ``current``:
+
+    DIR/cert.pem -> current/cert.pem
+    DIR/federated -> current/federated    (it has TRUST-DOMAIN.pem for each present or former partner)
+    DIR/current -> .caserver-0a1b2c
+
+A reader of two files may see two versions, unless it resolves ``current`` once or reads ``combined.pem``.
+
+The agent is often root, and a service may own its directory. So links and other files that are found there must not lead the
+agent to the files of others, or block it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import shutil
+from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, pkcs12
+
+from caserver.client.foreign_files import FEDERATED, NO_ROOT, foreign_files
+from caserver.client.leaf import Foreign, Leaf, TrustBundle, read_leaf
+from caserver.common.files import read_regular
+from caserver.common.text.fields import Secret
+from caserver.host.workload.password import read_password
+from caserver.host.workload.settings import Workload
+from caserver.pki.certificates import read_all
+from caserver.pki.keys import load_private_key
+
+CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
+KEYSTORE, TRUSTSTORE = "keystore.p12", "truststore.p12"
+_NAMES = (CERT, KEY, ROOTS, COMBINED, KEYSTORE, TRUSTSTORE, FEDERATED)
+_PUBLIC = frozenset({CERT, ROOTS, TRUSTSTORE, FEDERATED})
+_PUBLIC_MODE = 0o644
+_FORMER_MAX = 128  # files of former partners that stay
+_CURRENT = "current"
+_PREFIX = ".caserver-"  # of the names of versions
+_LINK = f"{_PREFIX}link"
+_DRAFT = f"{_PREFIX}draft"  # a version until it is complete
+_APPLIED = f"{_PREFIX}applied"  # a link to the version for which the command has succeeded
+# A link that names the first and the last version with other roots since ``exec_roots`` succeeded, and its value then.
+_ROOTS_CHANGED, _ROOTS_APPLIED = f"{_PREFIX}roots-changed", f"{_PREFIX}roots-applied"
+_REVISION = f"{_PREFIX}revision"  # a link that names the revision of the roots, for comparison with the state file
+
+
+def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
+    """Return the identity in the files of a service; None if there is none, or if the files do not belong together."""
+    if workload.directory is None:
+        return None
+    version = workload.directory / _CURRENT
+    try:
+        leaf = read_leaf(
+            read_regular(version / CERT).decode("ascii"), Secret(read_regular(version / KEY).decode("ascii"))
+        )
+        roots = read_all(read_regular(version / ROOTS).decode("ascii"))
+    except (OSError, ValueError):
+        return None
+    if leaf.service != workload.service:
+        return None
+    return leaf, TrustBundle(leaf.trust_domain, tuple(each.public_bytes(Encoding.DER) for each in roots))
+
+
+def read_foreign(workload: Workload) -> Foreign:
+    """Return the roots of partners in the files of a service, without those of damaged files."""
+    found = (
+        TrustBundle(name, tuple(sorted(_written_roots(path)))) for name, path in _written_foreign(workload).items()
+    )
+    return tuple(each for each in found if each.roots)
+
+
+def _written_foreign(workload: Workload) -> dict[str, Path]:
+    try:
+        return {} if workload.directory is None else foreign_files(workload.directory / _CURRENT)
+    except OSError:
+        return {}
+
+
+def is_unchanged(workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: Foreign = ()) -> bool:
+    """Whether an identity from the files is the one that their version is named after. A service could forge that name."""
+    try:
+        texts, password = _content(workload, leaf, bundle, foreign)
+        version = Path(_version(workload, password, texts))
+        return workload.directory is not None and (workload.directory / _CURRENT).readlink() == version
+    except OSError:
+        return False
+
+
+def written_version(workload: Workload) -> str:
+    """Return the name of the version to which ``current`` leads; empty if there is none."""
+    return _linked_name(workload, _CURRENT)
+
+
+def written_revision(workload: Workload) -> str:
+    """Return the revision of the roots with which the files were written; empty if it is unknown."""
+    return _linked_name(workload, _REVISION).strip("-")
+
+
+def _linked_name(workload: Workload, link: str) -> str:
+    try:
+        return "" if workload.directory is None else (workload.directory / link).readlink().name
+    except OSError:
+        return ""
+
+
+def are_written(workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, foreign: Foreign = ()) -> bool:
+    """Whether a service finds this identity in each of its files."""
+    try:
+        texts, password = _content(workload, leaf, bundle, foreign)
+        linked = all((directory / name).readlink() == Path(_CURRENT, name) for name in _linked(texts, password))
+    except OSError:
+        return False
+    return linked and _holds(directory / _CURRENT, texts, password)
+
+
+def write_files(
+    workload: Workload,
+    directory: Path,
+    leaf: Leaf,
+    bundle: TrustBundle,
+    revision: str = "",
+    foreign: Foreign = (),
+    in_use: Collection[str] = (),
+) -> str:
+    """Write the files unless they are there, and return the name of their version.
+
+    A new version removes all others but the former one and those ``in_use``, which a program may be reading.
+    OSError if the files cannot be written, or the password not be used.
+    """
+    texts, password = _content(workload, leaf, bundle, foreign)
+    version, linked = _version(workload, password, texts), _linked(texts, password)
+    with opened(directory) as top:
+        if (former := _target(top, _CURRENT)) != version or not _holds(directory / version, texts, password):
+            keystores = {} if password is None else _keystores(leaf, bundle, password)
+            _remove_versions(top, in_use)  # first, because they may have filled the disk
+            shutil.rmtree(_DRAFT, ignore_errors=True, dir_fd=top)
+            _write_version(top, _DRAFT, workload, texts | keystores)
+            written = _written_roots(directory / _CURRENT / ROOTS), read_foreign(workload)
+            if (former or workload.roots_command) and written != (set(bundle.roots), foreign):
+                first = _roots_change(top).partition(" ")[0][: len(version)] or version
+                _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
+            _link(top, _REVISION, revision or "-")  # after a crash, the files must not look older than they are
+            with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
+                os.unlink(_APPLIED, dir_fd=top)
+            shutil.rmtree(version, ignore_errors=True, dir_fd=top)
+            os.rename(_DRAFT, version, src_dir_fd=top, dst_dir_fd=top)
+            _link(top, _CURRENT, version)
+        elif revision not in ("", _target(top, _REVISION)):
+            with contextlib.suppress(OSError):  # the files are right
+                _link(top, _REVISION, revision)
+        for name in _NAMES:
+            is_wanted, is_there = name in linked, _target(top, name) == f"{_CURRENT}/{name}"
+            if is_wanted and not is_there:
+                _link(top, name, f"{_CURRENT}/{name}")
+            elif is_there and not is_wanted:
+                os.unlink(name, dir_fd=top)
+    return version
+
+
+def remove_versions(workload: Workload, in_use: Collection[str]) -> None:
+    """Remove all versions but the newest one and those ``in_use``, as far as that is possible."""
+    if workload.directory is not None:
+        with contextlib.suppress(OSError), opened(workload.directory) as top:
+            _remove_versions(top, in_use)
+
+
+def _remove_versions(top: int, in_use: Collection[str]) -> None:
+    kept = {Path(_target(top, _CURRENT)).name, *in_use}
+    for name in os.listdir(top):
+        if name.startswith(_PREFIX) and name not in kept:
+            shutil.rmtree(name, ignore_errors=True, dir_fd=top)
+
+
+def is_applied(directory: Path, version: str) -> bool:
+    """Return whether the command has succeeded for a version."""
+    with opened(directory) as top:
+        return _target(top, _APPLIED) == version
+
+
+def set_applied(directory: Path, version: str, change: str = "") -> None:
+    """Note that a command has succeeded for a version and a ``roots_change``. Otherwise it runs again after a restart."""
+    with contextlib.suppress(OSError), opened(directory) as top:
+        _link(top, _APPLIED, version)
+        if change:
+            _link(top, _ROOTS_APPLIED, change)
+
+
+def roots_change(directory: Path) -> str:
+    """Return a name for the changes of the roots since ``exec_roots`` succeeded; empty if there are none.
+
+    Its first word differs between hosts, and stays with further changes.
+    """
+    with opened(directory) as top:
+        return _roots_change(top)
+
+
+def _roots_change(top: int) -> str:
+    change = _target(top, _ROOTS_CHANGED)
+    return "" if change == _target(top, _ROOTS_APPLIED) else change
+
+
+def _written_roots(file: Path) -> set[bytes]:
+    try:
+        text = read_regular(file).decode("ascii")
+        roots = () if text == NO_ROOT else read_all(text)
+    except (OSError, ValueError):
+        return set()
+    return {each.public_bytes(Encoding.DER) for each in roots}
+
+
+def _version(workload: Workload, password: bytes | None, texts: Mapping[str, bytes]) -> str:
+    """Return the name of the version with this content, owner and mode. It hides the password, because it depends on the key."""
+    content = repr(
+        (workload.user, workload.group, workload.key_mode, password, *texts.values(), *_foreign_names(texts))
+    )
+    return _PREFIX + hashlib.sha256(content.encode()).hexdigest()[:16]
+
+
+def _foreign_names(texts: Mapping[str, bytes]) -> list[str]:
+    return [name for name in texts if name.startswith(f"{FEDERATED}/")]
+
+
+def _linked(texts: Mapping[str, bytes], password: bytes | None) -> set[str]:
+    """Return the names that lead through ``current``."""
+    return {name.partition("/")[0] for name in texts} | ({KEYSTORE, TRUSTSTORE} if password is not None else set())
+
+
+def _content(
+    workload: Workload, leaf: Leaf, bundle: TrustBundle, foreign: Foreign
+) -> tuple[dict[str, bytes], bytes | None]:
+    """Return the PEM files by name, and the password of the keystores."""
+    partners = dict.fromkeys([*_written_foreign(workload)][:_FORMER_MAX], NO_ROOT) | {
+        each.trust_domain: each.pem for each in foreign
+    }
+    texts = {
+        CERT: leaf.chain_pem,
+        KEY: leaf.key.reveal(),
+        ROOTS: bundle.pem,
+        COMBINED: leaf.key.reveal() + leaf.chain_pem,
+        **{f"{FEDERATED}/{domain}.pem": text for domain, text in sorted(partners.items())},
+    }
+    return {name: text.encode() for name, text in texts.items()}, keystore_password(workload)[0]
+
+
+def keystore_password(workload: Workload) -> tuple[bytes | None, str]:
+    """Return the password of the keystores, and why Java may reject it; Unreadable."""
+    file = workload.pkcs12_password_file
+    return (None, "") if file is None or workload.directory is None else read_password(file)
+
+
+def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) -> bool:
+    """Whether the directory of a version has all its files, undamaged, and none of a further partner."""
+    try:
+        for name in () if password is None else (KEYSTORE, TRUSTSTORE):
+            _check_keystore(read_regular(version / name), password)
+        is_exact = len(foreign_files(version)) <= len(_foreign_names(texts))
+        return is_exact and all(read_regular(version / name) == text for name, text in texts.items())
+    except (OSError, ValueError):
+        return False
+
+
+@lru_cache(maxsize=4096)  # opening a keystore is slow by design
+def _check_keystore(data: bytes, password: bytes) -> None:
+    pkcs12.load_pkcs12(data, password)
+
+
+def _mode(name: str, workload: Workload) -> int:
+    return _PUBLIC_MODE if name.partition("/")[0] in _PUBLIC else workload.key_mode
+
+
+def _keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, bytes]:
+    """Return key and certificates, and the roots, as Java reads them."""
+    protection = BestAvailableEncryption(password)
+    name, key = leaf.service.encode(), load_private_key(leaf.key, trusted=True)
+    first, *rest = map(x509.load_der_x509_certificate, leaf.chain)
+    roots = [
+        pkcs12.PKCS12Certificate(x509.load_der_x509_certificate(each), f"root {number}".encode())
+        for number, each in enumerate(bundle.roots, 1)
+    ]
+    return {
+        KEYSTORE: pkcs12.serialize_key_and_certificates(name, key, first, rest, protection),
+        TRUSTSTORE: pkcs12.serialize_java_truststore(roots, protection),
+    }
+
+
+def _write_version(top: int, name: str, workload: Workload, texts: Mapping[str, bytes]) -> None:
+    """Create the directory of a version."""
+    with contextlib.ExitStack() as stack:
+        folders = {"": stack.enter_context(_created(top, name))}
+        if _foreign_names(texts):
+            folders[FEDERATED] = stack.enter_context(_created(folders[""], FEDERATED))
+        written = [*folders.values()]
+        for each, text in texts.items():
+            folder, _, last = each.rpartition("/")
+            # Nobody else can open the key before it has its owner.
+            new = os.open(last, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folders[folder])
+            file = stack.enter_context(os.fdopen(new, "wb"))
+            if workload.user is not None or workload.group is not None:
+                os.fchown(new, _or_unchanged(workload.user), _or_unchanged(workload.group))
+            os.fchmod(new, _mode(each, workload))
+            file.write(text)
+            file.flush()
+            written.append(new)
+        for descriptor in written:  # the first call does most of the work for all
+            os.fsync(descriptor)
+
+
+@contextlib.contextmanager
+def _created(parent: int, name: str) -> Iterator[int]:
+    """Create a directory, and open it."""
+    os.mkdir(name, 0o755, dir_fd=parent)
+    descriptor = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _or_unchanged(identity: int | None) -> int:
+    return -1 if identity is None else identity
+
+
+def _target(top: int, name: str) -> str:
+    """Return where a link leads; an empty text if there is no such link."""
+    try:
+        return os.readlink(name, dir_fd=top)
+    except OSError:
+        return ""
+
+
+def _link(top: int, name: str, target: str) -> None:
+    """Let a link lead to ``target``; one rename replaces whatever has this name."""
+    draft = f"{_LINK}-{name}"  # a command may end while another thread writes files
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(draft, dir_fd=top)
+    os.symlink(target, draft, dir_fd=top)
+    os.rename(draft, name, src_dir_fd=top, dst_dir_fd=top)
+
+
+@contextlib.contextmanager
+def opened(directory: Path) -> Iterator[int]:
+    """Open a directory, and create it if necessary; OSError if it is reached by a link in the directory of another user."""
+    at = os.open("/", os.O_PATH)
+    try:
+        for name in (*directory.parts[1:], "."):
+            is_safe = os.fstat(at).st_uid in (0, os.geteuid())
+            flags = os.O_DIRECTORY | (0 if is_safe else os.O_NOFOLLOW) | (os.O_RDONLY if name == "." else os.O_PATH)
+            try:
+                inner = os.open(name, flags, dir_fd=at)
+            except FileNotFoundError:
+                with contextlib.suppress(FileExistsError):  # another service has the same parent
+                    os.mkdir(name, dir_fd=at)
+                inner = os.open(name, flags | os.O_NOFOLLOW, dir_fd=at)
+            os.close(at)
+            at = inner
+        yield at
+    finally:
+        os.close(at)

@@ -1,0 +1,71 @@
+"""The identities that a program has been given, in a file that only the agent can read.
+
+Only a leaf of a withdrawn root shows whether some programs still trust that root. Without the file, a restart of the agent
+would turn such a program into a confirmed one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from caserver.client.leaf import Foreign, Leaf, TrustBundle
+from caserver.common.files import read_regular, replacing
+from caserver.common.text.fields import Secret
+from caserver.host.workload.files import opened
+from caserver.host.workload.settings import Settings, Workload
+
+_CHECKED = ".checked-"
+
+
+class Given(msgspec.Struct, frozen=True):
+    """An identity that a program has been given."""
+
+    leaf: Leaf
+    bundle: TrustBundle
+    foreign: Foreign = ()
+
+
+def given_files(workload: Workload, state_file: Path | None) -> tuple[Path, ...]:
+    """Return the places for the file of a service, the best one first: beside the state file, and where its key already is."""
+    name = _CHECKED + hashlib.sha256(workload.service.encode()).hexdigest()[:16]  # the service's own may be too long
+    beside = state_file and state_file.with_name(state_file.name + name)
+    return tuple(filter(None, (beside, workload.directory and workload.directory / f".caserver{name}")))
+
+
+def delete_unused(settings: Settings) -> None:
+    """Delete the files of services that are not checked any more."""
+    found = {path for each in settings.workloads for path in given_files(each, None)}
+    with suppress(OSError):  # as in ``write_given``
+        if (state_file := settings.state_file) is not None:
+            found |= {each for each in state_file.parent.iterdir() if each.name.startswith(state_file.name + _CHECKED)}
+    for unused in found.difference(*(given_files(each, state_file) for each in settings.workloads if each.check)):
+        with suppress(OSError):
+            unused.unlink()
+
+
+def read_given(paths: Sequence[Path]) -> list[Given]:
+    """Return the saved identities, the oldest first. A file that is missing, damaged or of another user has none."""
+    found = list[Given]()
+    for path in paths:
+        with suppress(OSError, ValueError, RecursionError):
+            data = read_regular(path, own=True)
+            found += msgspec.json.decode(data, type=list[Given], dec_hook=lambda _, key: Secret(key))
+    return found
+
+
+def write_given(paths: Sequence[Path], identities: Sequence[Given]) -> None:
+    """Save identities with their keys in the first place, and then delete the other files.
+
+    The agent reports a state file that cannot be written.
+    """
+    path, *others = paths
+    with suppress(OSError):
+        with opened(path.parent) as top, replacing(Path(f"/proc/self/fd/{top}", path.name)) as file:
+            file.write(msgspec.json.encode(identities, enc_hook=Secret.reveal))
+        for each in others:
+            each.unlink()

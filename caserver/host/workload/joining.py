@@ -1,0 +1,233 @@
+"""Joins this host to a cluster with a join string, and keeps the result in the state directory.
+
+``host.key`` identifies the host, and is new for each join string. ``joined.json`` has the addresses and CAs of the servers.
+Each join string is applied once, so a file that stays on the host never brings a replaced CA back.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
+from email.utils import parsedate_to_datetime
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from caserver.client.authorities import Authorities
+from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.host_keys import StoredKey, adopt
+from caserver.client.host_proofs import Joined, Proofs
+from caserver.client.join_file import read_join
+from caserver.client.login import former_host_hint
+from caserver.client.model.answer import are_namesakes
+from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.servers import Servers
+from caserver.client.state_file import read_state
+from caserver.common.environment import epoch_seconds
+from caserver.common.files import read_regular, replacing
+from caserver.common.join_string import NEW_ONE, JoinString
+from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, leaf_hashes
+from caserver.host.workload.settings import Settings
+from caserver.pki.ca_list import fingerprint
+from caserver.pki.certificates import format_time
+from caserver.pki.host_proof import wanted_time
+
+_JOINED = "joined.json"
+
+
+class _Joined(Struct, frozen=True):
+    servers: tuple[str, ...]
+    authorities: tuple[str, ...]  # PEM; none if the servers have certificates of the operator
+    trust_domain: str
+    hosts: tuple[str, ...]  # of all join strings that were applied
+    fixed: bool = False  # the join string allows no other servers
+    inherited: tuple[str, ...] = ()  # as in ``Access``
+    ids: dict[str, str] = {}  # item of ``hosts`` -> the ID that this host got, if the join string was for several
+
+    def __post_init__(self) -> None:
+        if not (self.servers and self.hosts):
+            raise ValueError("a list is empty")
+        for each in self.authorities:
+            fingerprint(each)  # ValueError if it is damaged
+
+    def id_at(self, place: int) -> str:
+        return self.ids.get(self.hosts[place], self.hosts[place])
+
+
+def has_joined(state_dir: Path) -> bool:
+    """Whether this host has joined; ClientError if the state directory is damaged."""
+    return _read(state_dir) is not None
+
+
+def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM) -> Answer | None:
+    """Join with the string in a file; return the answer with the first token, or None if the string was applied before.
+
+    The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
+    stays with its trust domain, unless ``wanted`` names the new one. ClientError if the join fails; it can be repeated.
+    """
+    access = wanted.access
+    given, before = read_join(join_file), _read(state_dir, repair=True)
+    if before is not None and given.host in before.hosts:
+        return None
+    services = [each.service for each in wanted.workloads]
+    if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
+        remedy = (
+            f"name all services of this host: caserver acl join-token create -service={' -service='.join(services)}"
+        )
+        raise ClientError(
+            f"{join_file} does not allow {', '.join(missing)}, and it would replace any former one", remedy
+        )
+    addresses = tuple(f"https://{each}" for each in given.servers)
+    settings = replace(access.client, token=None, https=True, verify=True)
+    known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
+    ca = Servers(access.servers or addresses, settings=settings, start=start, authorities=known, runtime=runtime)
+    ca.check = _trust_domain  # no request goes to a server that has not shown its CA
+    try:
+        with closing(ca):
+            roots = ca.roots()
+            found = _trust_domain(roots)
+            if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
+                remedy = f'check the file; to move this host, set trust_domain = "{found}"'
+                raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
+            _refuse_namesake(join_file, wanted.state_path, roots)
+            key, answer = _send(ca, given, join_file, state_dir, roots)
+        if pems := ca.authorities.pems if given.fingerprints else ():
+            ca.authorities.warn_of_others(settings)
+        inherited = leaf_hashes(read_state(wanted.state_path))
+        with _locked(state_dir):
+            before = _read(state_dir, repair=True)  # another process may have joined meanwhile
+            hosts = (*(each for each in (before.hosts if before else ()) if each != given.host), given.host)
+            own, ids = answer.headers.get("X-Caserver-Member"), before.ids if before else {}
+            ids = ids | {given.host: own} if own else ids
+            _write(state_dir, _Joined(addresses, pems, found, hosts, given.fixed, inherited, ids), key)
+    except OSError as exc:
+        raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
+    return answer
+
+
+def host_id(state_dir: Path) -> str | None:
+    """Return the ID of this host; None if it has not joined."""
+    joined = _read(state_dir)
+    return joined.id_at(-1) if joined else None
+
+
+def former_host(state_dir: Path) -> str:
+    """Return what to tell the operator after a join; empty after the first one."""
+    joined = _read(state_dir)
+    return former_host_hint(joined.id_at(-2)) if joined and len(joined.hosts) > 1 else ""
+
+
+def joined_access(access: Access, state_dir: Path) -> Access:
+    """Add the servers and CAs in the state directory; ClientError if the host has not joined."""
+    joined = _read(state_dir)
+    if joined is None:
+        raise ClientError(f"this host has not joined: there is no {state_dir / _JOINED}", "give it -join-file")
+    servers, follows = access.servers or joined.servers, not (access.servers or joined.fixed)
+    return msgspec.structs.replace(
+        access,
+        servers=servers,
+        authorities=joined.authorities,
+        host=joined.hosts[-1],
+        follows=follows,
+        inherited=joined.inherited,
+    )
+
+
+def save_learned(state_dir: Path, host: str, learned: Mapping[str, tuple[str, ...]]) -> None:
+    """Store other ``servers`` or ``authorities``, unless a join string has replaced ``host``; OSError or ClientError."""
+    with _locked(state_dir):
+        joined = _read(state_dir, repair=True)
+        if joined is not None and joined.hosts[-1] == host:
+            _write(state_dir, msgspec.structs.replace(joined, **learned))
+
+
+@contextmanager
+def _locked(state_dir: Path) -> Iterator[None]:
+    """Exclude other writers, such as ``caserver install`` beside a running agent."""
+    descriptor = os.open(state_dir, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # NFS cannot lock a directory
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _write(state_dir: Path, joined: _Joined, key: StoredKey | None = None) -> None:
+    """A full disk fails before the key changes. After a crash between both files, the next join finds the new key."""
+    with replacing(state_dir / _JOINED) as file:
+        file.write(msgspec.json.format(msgspec.json.encode(joined)) + b"\n")
+        file.flush()
+        if key is not None:
+            adopt(state_dir / KEY_FILE, key)
+
+
+def _read(state_dir: Path, *, repair: bool = False) -> _Joined | None:
+    file = state_dir / _JOINED
+    try:
+        return msgspec.json.decode(read_regular(file, own=True), type=_Joined)
+    except FileNotFoundError:
+        return None
+    except OSError as exc:
+        raise ClientError(f"cannot read {file}: {exc.strerror}", "run this as the user that joined") from exc
+    except ValueError as exc:
+        if repair:
+            return None
+        raise ClientError(f"{file} is damaged", "give this host a new join string") from exc
+
+
+def _trust_domain(roots: Answer) -> str:
+    try:
+        return str(roots.json()["TrustDomain"])
+    except (TypeError, KeyError) as exc:
+        raise ClientError("the server answered something else than roots; is it a caserver?") from exc
+
+
+def _refuse_namesake(join_file: Path, state_file: Path, roots: Answer) -> None:
+    """Keep the key and the servers of this host if the agent would refuse the new CA."""
+    ours, found = read_state(state_file).trust, _trust_domain(roots)
+    if (
+        ours
+        and ours.trust_domain == found
+        and are_namesakes(found, ours.origin, roots.headers.get("X-Caserver-Origin", ""))
+    ):
+        remedy = (
+            f"check the file; to move this host, stop the agent, and delete {state_file} and the files of its services"
+        )
+        raise ClientError(f"{join_file} is for another CA with the same trust domain {found}", remedy)
+
+
+def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, roots: Answer) -> Joined:
+    """Return the key that the servers have accepted for the join string, and their answer."""
+    proofs, is_new = Proofs(partial(ca.call, anonymous=True), ca.runtime.clock), not state_dir.exists()
+    key_file, secret = state_dir / KEY_FILE, given.secret.reveal()
+    now = theirs = epoch_seconds(ca.runtime.clock)
+    with suppress(ValueError):
+        theirs = int(parsedate_to_datetime(roots.headers["Date"]).timestamp())
+    try:
+        if min(now, theirs) >= given.expires_at:  # one clock alone may be wrong
+            found = proofs.resume(key_file, secret, given.host)
+        else:
+            found = proofs.join(key_file, secret, ca.runtime.entropy, given.host)
+    except UnexpectedResponse as exc:
+        if wanted_time(exc.text) is None:
+            raise
+        raise ClocksDiffer(proofs.clocks or str(exc), "set the wrong clock right, and try again") from exc
+    if found is not None:
+        return found
+    if is_new:
+        with suppress(OSError):
+            state_dir.rmdir()
+    expired = f"expired at {format_time(given.expires_at)}"
+    fate = expired if theirs >= given.expires_at else "was used by another host, or deleted"
+    if proofs.clocks:
+        raise ClocksDiffer(
+            f"the join string in {join_file} was refused, and {proofs.clocks}",
+            f"set the wrong clock right; if that does not help, {NEW_ONE}",
+        )
+    raise ClientError(f"the join string in {join_file} {fate}", NEW_ONE)

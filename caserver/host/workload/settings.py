@@ -1,0 +1,269 @@
+"""The settings of the workload agent, from files and flags. All faults are reported at once."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import socket
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from msgspec import Struct
+
+from caserver.client.client import ClientSettings
+from caserver.common.net.unix_socket import PATH_MAX, UnixSocket
+from caserver.common.settings import sources
+from caserver.common.settings.log_settings import read_log_level
+from caserver.common.settings.ownership import read_group, read_mode, read_user
+from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE, Fault, Fields
+from caserver.common.text.text_files import path_setting
+from caserver.errors import InvalidConfig, InvalidRequest
+from caserver.host.workload.access import Access, HostKey, JoinedHost
+from caserver.host.workload.access_settings import (
+    CREDENTIALS,
+    KEYS,
+    absolute_path,
+    read_access,
+    read_address,
+    read_metrics,
+    read_seconds,
+    read_trust_domain,
+)
+from caserver.pki.spiffe import check_service_name
+
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+# Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
+_OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
+_HOST = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]+", re.ASCII)
+_KEY_MODE = 0o600
+_SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
+# The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
+_UNMAPPED_USER = 65534
+
+
+class Workload(Struct, frozen=True):
+    """A service of this host, and how it gets its identity."""
+
+    service: str
+    user: int | None = None  # gets the identity at the shared socket; owns the files and the socket of this service
+    group: int | None = None
+    socket: Path | None = None  # for this service alone
+    directory: Path | None = None  # for its files
+    key_mode: int = _KEY_MODE
+    command: tuple[str, ...] = ()  # after a change of the files
+    pkcs12_password_file: Path | None = None
+    roots_command: tuple[str, ...] = ()  # in place of ``command`` after a change of the roots
+    roots_spread: float = 0.0  # seconds that it waits at most
+    roots_offset: float | None = None  # its time in each period of that length; None: at random
+    bundle_endpoint: tuple[str, int] | None = None  # host and port at which its leaf serves the SPIFFE bundle
+    check: tuple[str, int] | None = None  # host and port at which its program shows its leaf
+
+    @property
+    def own_socket(self) -> UnixSocket | None:
+        """The socket of this service, which only its user and group can open."""
+        if self.socket is None:
+            return None
+        return UnixSocket(self.socket, _KEY_MODE if self.group is None else 0o660, self.user, self.group)
+
+
+class Settings(Struct, frozen=True):
+    """The checked settings of one agent."""
+
+    access: Access
+    socket: Path | None  # for all services with a user
+    metrics: tuple[str, int] | None  # host and port
+    log_level: str
+    log_json: bool
+    workloads: tuple[Workload, ...]
+    trust_domain: str = ""  # the only one to accept; empty: that of the first leaf
+    state_file: Path | None = None
+    warnings: tuple[str, ...] = ()
+    holder: str = ""  # names the agent in plans; empty: its address does
+    ephemeral: bool = False  # its services end with it
+
+    @property
+    def state_path(self) -> Path:
+        """The state file. By default it is in the first directory of a service, or beside the first socket."""
+        sockets = (self.socket, *(each.socket for each in self.workloads))
+        places = [each.directory / ".caserver.state" for each in self.workloads if each.directory]
+        places += [each.with_name(f".{each.name}.state") for each in sockets if each]
+        return self.state_file or places[0]
+
+    @property
+    def owners(self) -> dict[str, int]:
+        """User ID of each service that is served at the shared socket."""
+        return {each.service: each.user for each in self.workloads if each.user is not None}
+
+
+def read_settings(
+    paths: Sequence[str],
+    *,
+    client: ClientSettings,
+    flags: Mapping[str, object] | None = None,
+    workloads: Mapping[str, object] | None = None,
+    token_file: str = "",
+) -> Settings:
+    """Read files or directories of files; InvalidConfig with one fault a line.
+
+    ``flags`` and ``workloads`` override them. ``client`` and ``token_file`` apply where nothing else is given.
+    """
+    merged = sources.gather(paths, flags=flags or {}, environ={}, keys=KEYS)
+    merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
+    top = Fields(merged.values, exact=True)
+    variables = Fields({"CONSUL_HTTP_TOKEN_FILE": token_file})
+    access = read_access(
+        top, client, path_setting(variables, "CONSUL_HTTP_TOKEN_FILE") if not any(map(top.has, CREDENTIALS)) else None
+    )
+    own_state = access.credentials.state_dir / "state" if isinstance(access.credentials, JoinedHost) else None
+    settings = Settings(
+        access=access,
+        holder=_holder(top, access),
+        ephemeral=top.flag("ephemeral"),
+        socket=_socket(top),
+        metrics=read_metrics(top),
+        log_level=read_log_level(top),
+        log_json=top.flag("log_json"),
+        workloads=_workloads(top),
+        trust_domain=read_trust_domain(top),
+        state_file=absolute_path(top, "state_file") or own_state,
+        warnings=tuple(merged.warnings),
+    )
+    top.finish()
+    if not settings.workloads and not merged.incomplete:
+        remedy = 'use -service and -out, or describe each service in a file: workload "web" { directory = "..." }'
+        top.fault("workload", "missing", remedy)
+    _check_together(top, settings)
+    if faults := [*merged.faults, *variables.faults, *map(merged.located, top.faults)]:
+        raise InvalidConfig("\n".join(map(str, faults)))
+    return settings
+
+
+def _holder(top: Fields, access: Access) -> str:
+    """Return the name of the agent. An ephemeral one needs a name, because others may share its address."""
+    name = top.text("holder") or (socket.gethostname() if top.flag("ephemeral") else "")
+    if name and isinstance(access.credentials, JoinedHost | HostKey):
+        key = "holder" if top.has("holder") else "ephemeral"
+        top.fault(key, "a host that joins has its name, and is a holder until you delete it", "remove the setting")
+    elif name and not HOLDER_NAME.fullmatch(name):
+        top.fault("holder", f'"{name}" is not a name', f"use {HOLDER_NAME_RULE}")
+    return name
+
+
+def _workloads(top: Fields) -> tuple[Workload, ...]:
+    found = []
+    for service, body in top.mapping("workload").items():
+        where = f"workload.{service}"
+        if not isinstance(body, Mapping):
+            top.faults.append(Fault(where, "expected an object", f'write workload "{service}" {{ directory = "..." }}'))
+            continue
+        fields = Fields(body, where=where, exact=True)
+        found.append(_workload(service, fields))
+        fields.finish()
+        top.faults += fields.faults
+    return tuple(found)
+
+
+def _workload(service: str, fields: Fields) -> Workload:
+    workload = Workload(
+        service=service,
+        user=read_user(fields, "user"),
+        group=read_group(fields, "group"),
+        socket=_socket(fields),
+        directory=absolute_path(fields, "directory"),
+        key_mode=read_mode(fields, "key_mode") or _KEY_MODE,
+        command=_command(fields, "exec"),
+        pkcs12_password_file=absolute_path(fields, "pkcs12_password_file"),
+        roots_command=_command(fields, "exec_roots"),
+        roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
+        roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
+        bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
+        check=_check_address(fields),
+    )
+    _check_spread(workload, fields)
+    try:
+        check_service_name(service)
+    except InvalidRequest as exc:
+        fields.faults.append(Fault(f"workload.{service}", exc.detail))
+    if workload.user == _UNMAPPED_USER:
+        fields.fault(
+            "user", f"{_UNMAPPED_USER} (nobody) stands for many users", "let the service run as a user of its own"
+        )
+    if workload.key_mode & 0o007:
+        fields.fault("key_mode", "everybody could read the private key", 'use "0600", or "0640" with a group')
+    for key in ("key_mode", "exec", "exec_roots", "pkcs12_password_file"):
+        if workload.directory is None and fields.has(key):
+            fields.fault(key, "has no meaning without files", "set directory, too")
+    return workload
+
+
+def _command(fields: Fields, key: str) -> tuple[str, ...]:
+    """Return a program with its arguments, given as a list or as one text with quotes like those of a shell."""
+    given = fields.texts(key)
+    if isinstance(fields.raw(key), str):
+        if operator := _OPERATOR.search(_QUOTED.sub("_", given[0])):
+            remedy = "write sh -c 'COMMAND', or put it in quotes if it is an argument"
+            fields.fault(key, f'"{operator[0]}" needs a shell, and the command runs without one', remedy)
+        try:
+            given = tuple(shlex.split(given[0]))
+        except ValueError as exc:
+            fields.fault(key, f"cannot be split into arguments: {exc}", "give a list of texts")
+            return ()
+    if given and not given[0]:
+        fields.fault(key, "the name of the program is empty", "give its path, or remove the setting")
+    elif given and shutil.which(given[0]) is None:
+        fields.fault(key, f"there is no program {given[0]}", "give its path; it is started without a shell")
+    return given
+
+
+def _check_spread(workload: Workload, fields: Fields) -> None:
+    if workload.roots_spread and not workload.roots_command:
+        fields.fault("exec_roots_spread", "has no meaning without exec_roots", "set exec_roots, too")
+    if workload.roots_offset is not None and workload.roots_offset >= workload.roots_spread:
+        problem = f'"{fields.raw("exec_roots_offset")}" is not below exec_roots_spread'
+        fields.fault("exec_roots_offset", problem, 'for three hosts, use the spread "3m" with "0s", "1m" and "2m"')
+
+
+def _check_address(fields: Fields) -> tuple[str, int] | None:
+    """Return the address of ``check``. Nothing is bound to it, so a wrong host would show only as a failing program."""
+    example = "127.0.0.1:8443"
+    address = read_address(fields, "check", example)
+    if address is not None and not _HOST.fullmatch(address[0]):
+        fields.fault("check", f'"{address[0]}" is no host name or IP address', f'write it as "{example}"')
+    return address
+
+
+def _socket(fields: Fields) -> Path | None:
+    path = absolute_path(fields, "socket")
+    if path is not None and len(os.fsencode(path)) > PATH_MAX:
+        fields.fault("socket", f"{path} is too long", f"use up to {PATH_MAX} bytes")
+    return path
+
+
+def _check_together(top: Fields, settings: Settings) -> None:
+    """Check what concerns several workloads, or a workload and the shared socket."""
+    taken: dict[Path, str] = {} if settings.socket is None else {settings.socket: "socket"}
+    listeners = {settings.metrics: "metrics_addr"}
+    has_state = (
+        settings.state_file or settings.socket or any(each.directory or each.socket for each in settings.workloads)
+    )
+    for each in settings.workloads:
+        where = f"workload.{each.service}"
+        for key, path in (("socket", each.socket), ("directory", each.directory)):
+            first = where if path is None else taken.setdefault(path, f"{where}.{key}")
+            if path is not None and first != f"{where}.{key}":
+                top.faults.append(Fault(f"{where}.{key}", f"{path} is also {first}", "give each its own path"))
+        if each.check and each.directory is None and settings.state_file is None:
+            problem = "the agent has no private place for the former leaves that it shows to the program"
+            top.faults.append(Fault(f"{where}.check", problem, "set state_file, or directory"))
+        if each.bundle_endpoint is not None:
+            key = f"{where}.bundle_endpoint"
+            if (first := listeners.setdefault(each.bundle_endpoint, key)) != key:
+                top.faults.append(Fault(key, f"this address is also {first}", "give each its own port"))
+            if not has_state:
+                top.faults.append(Fault(key, "the agent has no place for its state", "set state_file, or directory"))
+        elif each.socket is None and each.directory is None and (each.user is None or settings.socket is None):
+            problem = "nobody gets this identity"
+            remedy = "set directory (-out) for files, socket for a socket of its own, or user for the shared socket"
+            top.faults.append(Fault(where, problem, remedy))

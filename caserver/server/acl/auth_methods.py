@@ -1,0 +1,199 @@
+"""Auth methods of type `jwt`: check their configuration, and the claims of a JWT whose signature is verified. Pure functions.
+
+Times are checked as in Consul: 60 s of clock skew are allowed, and a JWT without `exp` counts for 150 s.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from urllib.parse import urlsplit
+
+import msgspec
+
+from caserver.common.text.pem import without_keys
+from caserver.common.text.quoting import first_few
+from caserver.errors import InvalidRequest
+from caserver.pki.certificates import holds_certificates
+from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set, public_set
+from caserver.server.acl.selector import Values
+from caserver.server.config.addresses import is_loopback
+from caserver.server.state.stored.login import JWTConfig
+
+KEYS_MAX = 10  # PEM keys of one method; every one may be tried for a forged JWT
+VALUE_MAX = 1000  # characters of a claim that rules can read
+_INTEGER_MAX = 2**63
+_CLOCK_SKEW, _MISSING_TIME = 60.0, 150.0  # seconds
+_INVALID = "Invalid Auth Method: "
+JWT = "jwt"
+ONLY_JWT = (
+    f"{_INVALID}Type should be one of: [{JWT}]\nFor service accounts of Kubernetes use {JWT} with the public keys of the "
+    "cluster; see `caserver help logins`."
+)
+
+_key_of_pem = lru_cache(256)(key_of_pem)  # reading a key takes as long as verifying a signature
+
+
+@lru_cache(256)
+def _keys_of_set(document: bytes) -> tuple[VerifyingKey, ...]:
+    return keys_of_set(msgspec.json.decode(document))
+
+
+def check_config(config: JWTConfig) -> None:
+    """Raise InvalidRequest unless the configuration is valid: a line of Consul for each fault."""
+    faults = [*_source_faults(config), *_claim_faults(config)]
+    try:
+        if len(config.jwt_validation_pub_keys) <= KEYS_MAX:
+            static_keys(config)
+    except InvalidRequest as exc:
+        faults.append(exc.detail.removeprefix(_INVALID))
+    if faults:
+        raise InvalidRequest(_INVALID + "\n".join(faults))
+
+
+def _claim_faults(config: JWTConfig) -> Iterator[str]:
+    if not config.bound_audiences:
+        yield "BoundAudiences must be set; otherwise JWTs for other purposes could log in"
+    if unknown := [each for each in config.jwt_supported_algs if each not in ALGORITHMS]:
+        yield f"Invalid supported algorithm: {first_few(unknown)}"
+    for name, mappings in (("ClaimMappings", config.claim_mappings), ("ListClaimMappings", config.list_claim_mappings)):
+        if twice := [f'"{each}"' for each, count in Counter(mappings.values()).items() if count > 1]:
+            yield f"{name} contains multiple mappings for key {first_few(twice)}"
+
+
+def public_part(config: JWTConfig) -> JWTConfig:
+    """Return a configuration without the private keys that shared a file with its certificates or public keys."""
+    keys = tuple(map(without_keys, config.jwt_validation_pub_keys))
+    return msgspec.structs.replace(
+        config,
+        jwks=public_set(config.jwks) if config.jwks else config.jwks,
+        jwks_ca_cert=without_keys(config.jwks_ca_cert),
+        jwt_validation_pub_keys=keys,
+    )
+
+
+def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
+    """Return the keys in a configuration; InvalidRequest if one is not usable."""
+    try:
+        if config.jwks:
+            return _keys_of_set(msgspec.json.encode(config.jwks))
+    except ValueError as exc:
+        raise InvalidRequest(f"{_INVALID}JWKS {exc}") from exc
+    found = []
+    for number, pem in enumerate(config.jwt_validation_pub_keys):
+        try:
+            found.append(_key_of_pem(pem))
+        except ValueError as exc:
+            raise InvalidRequest(f"{_INVALID}error parsing public key JWTValidationPubKeys[{number}]: {exc}") from exc
+    return tuple(found)
+
+
+def _source_faults(config: JWTConfig) -> Iterator[str]:
+    if sum(map(bool, (config.jwt_validation_pub_keys, config.jwks_url, config.jwks))) != 1:
+        yield (
+            "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set for type "
+            '"jwt"\nInstead of OIDCDiscoveryURL, caserver takes JWKS: the key set itself.'
+        )
+    if len(config.jwt_validation_pub_keys) > KEYS_MAX:
+        yield f"JWTValidationPubKeys has more than {KEYS_MAX} keys; use JWKS"
+    if config.jwks_url and not is_safe_url(config.jwks_url):
+        yield "error checking JWKSURL: use an https URL without a user; http is accepted only for this machine"
+    if config.jwks_ca_cert and not holds_certificates(config.jwks_ca_cert):
+        yield "error checking JWKSCACert: could not parse CA PEM value successfully"
+
+
+def is_safe_url(url: str) -> bool:
+    """Return whether nobody on the way can replace the keys behind ``url``."""
+    try:
+        parts = urlsplit(url)
+        host, _ = parts.hostname or "", parts.port
+    except ValueError:
+        return False
+    if not host or "@" in parts.netloc or not url.isprintable() or " " in url:
+        return False
+    return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(host))
+
+
+# Claims ---------------------------------------------------------------------------------------------------------------
+
+
+def check_claims(claims: Mapping[str, object], config: JWTConfig, now: float) -> None:
+    """Raise NotVerified unless the JWT was issued for this method and is valid at ``now``."""
+    _check_issuer(claims.get("iss", ""), config.bound_issuer)
+    audience = claims.get("aud")
+    audiences = audience if isinstance(audience, list) else [audience]
+    if not any(each in config.bound_audiences for each in audiences):
+        raise NotVerified("none of its audiences is in BoundAudiences")
+    issued, begins, ends = (_time(claims, name) for name in ("iat", "nbf", "exp"))
+    if ends is None:
+        if issued is None and begins is None:
+            raise NotVerified("it has no times")
+        ends = max(issued or 0.0, begins or 0.0) + _leeway(config.expiration_leeway, _MISSING_TIME)
+    if begins is None:
+        begins = ends - _leeway(config.not_before_leeway, _MISSING_TIME) if issued is None else issued
+    skew = _leeway(config.clock_skew_leeway, _CLOCK_SKEW)
+    if now > ends + skew:
+        raise NotVerified("it has expired")
+    if now < max(begins, issued or 0.0) - skew:
+        raise NotVerified("it is not valid yet; are the clocks right?")
+
+
+def _check_issuer(issuer: object, bound: str) -> None:
+    """Unlike in Consul, an empty ``bound`` is no wildcard: the tenants of a provider may share its keys."""
+    if issuer == bound:
+        return
+    if not bound:
+        raise NotVerified("it has an issuer, but the auth method has none; set BoundIssuer to the `iss` of the JWT")
+    if issuer == "":
+        raise NotVerified("it has no issuer; remove BoundIssuer, or configure one, such as oidc_issuer in Nomad")
+    raise NotVerified("it has another issuer than BoundIssuer")
+
+
+def _time(claims: Mapping[str, object], name: str) -> float | None:
+    value = claims.get(name)
+    if value is None:
+        return None
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise NotVerified(f"its {name} is not a number")
+    return float(value)
+
+
+def _leeway(nanoseconds: int, default: float) -> float:
+    return max(nanoseconds, 0) / 1e9 if nanoseconds else default
+
+
+def values_of(claims: Mapping[str, object], config: JWTConfig) -> Values:
+    """Return the claims that the configuration names; NotVerified if one has no text."""
+    texts = {name: _text(value, claim) for claim, name, value in _found(claims, config.claim_mappings)}
+    lists = {
+        name: tuple(_text(each, claim) for each in (value if isinstance(value, list) else [value]))
+        for claim, name, value in _found(claims, config.list_claim_mappings)
+    }
+    return Values(texts, lists)
+
+
+def _found(claims: Mapping[str, object], mappings: Mapping[str, str]) -> Iterator[tuple[str, str, object]]:
+    """Yield path, name and value of the mapped claims that are there."""
+    for path, name in mappings.items():
+        value: object = claims
+        for part in path.split("/")[1:] if path.startswith("/") else [path]:
+            value = _member(value, part.replace("~1", "/").replace("~0", "~") if path.startswith("/") else part)
+        if value is not None:
+            yield path, name, value
+
+
+def _member(value: object, name: str) -> object:
+    if isinstance(value, list):
+        value = {str(at): each for at, each in enumerate(value)}
+    return value.get(name) if isinstance(value, dict) else None
+
+
+def _text(value: object, claim: str) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, int) and abs(value) < _INTEGER_MAX:
+        return str(value)
+    if isinstance(value, str) and len(value) <= VALUE_MAX:
+        return value
+    raise NotVerified(f"its claim {claim} is neither a short text nor a whole number")

@@ -1,0 +1,116 @@
+"""JSON bodies and answers about hosts and join tokens."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Annotated
+
+from msgspec import UNSET, Meta, UnsetType
+
+from caserver.pki.granted_names import is_address
+from caserver.server.api.documents.ca import UUID, Count, Document, Duration, instant
+from caserver.server.api.documents.grants import WithNames
+from caserver.server.api.documents.holders import Straggler
+from caserver.server.state.stored.login import Host
+from caserver.server.state.views.contacts import machines
+
+
+class JoinTokenRequest(WithNames, frozen=True):
+    """Creates a join token."""
+
+    services: tuple[str, ...] = ()
+    description: str = ""
+    ttl: Annotated[
+        Duration | float, Meta(description="Time in which the host must join: 1m to 24h, by default 1h.")
+    ] = 0
+    host_name: Annotated[str | UnsetType, Meta(description="Name of the host: letters, digits, '.', '-' and '_'.")] = (
+        UNSET
+    )
+    uses: Annotated[
+        int | UnsetType, Meta(description="Hosts that may join, by default 1. More allow a TTL of 2160h.")
+    ] = UNSET
+
+
+class HostChange(WithNames, frozen=True):
+    """Changes a host or a join token; absent members stay."""
+
+    services: tuple[str, ...] | None = None
+    name: str | None = None
+    description: str | None = None
+
+
+class Machine(Document, frozen=True):
+    """Machine that uses the key of a host."""
+
+    address: Annotated[str, Meta(description="As the server saw it.")]
+    label: Annotated[str, Meta(description="The host name that the machine claims.")]
+    release: Annotated[str, Meta(description="Of its agent, as the machine claims.")]
+    last_proof_time: datetime
+
+
+class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
+    """Host that gets tokens for its services."""
+
+    id: UUID
+    name: Annotated[str, Meta(description="Given by an operator.")] = ""
+    join_token: Annotated[str, Meta(description="Shown once, when it is created.")] = ""
+    join: Annotated[str, Meta(description="The same with the servers and their CAs, if they serve HTTPS.")] = ""
+    server_names: Annotated[
+        tuple[str, ...], Meta(description="With Join: the names in the HTTPS certificates, if the servers issue them.")
+    ] = ()
+    description: str
+    services: tuple[str, ...]
+    dns_names: Annotated[tuple[str, ...], Meta(description="For its leaves, each as SERVICE=NAME.")] = ()
+    ip_addresses: Annotated[tuple[str, ...], Meta(description="For its leaves, each as SERVICE=ADDRESS.")] = ()
+    joined: bool
+    expiration_time: Annotated[datetime | None, Meta(description="Until then the host must join.")] = None
+    create_time: datetime
+    last_proof_time: Annotated[datetime | None, Meta(description="When the host last renewed its token.")] = None
+    uses: Annotated[Count, Meta(description="Hosts that can still join, if the join token is for several.")] = 0
+    joined_with: Annotated[str, Meta(description="ID of the join token for several hosts that this one has used.")] = ""
+    machines: Annotated[tuple[Machine, ...], Meta(description="The latest first; several mean a copied key.")] = ()
+    create_index: Count
+    modify_index: Count
+    warnings: Annotated[tuple[str, ...], Meta(description="After a write with Shared: the other owners.")] = ()
+    last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
+    problems: Annotated[tuple[Straggler, ...], Meta(description="In lists: its services that fail or are behind.")] = ()
+
+    @classmethod
+    def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:
+        """Build the document."""
+        return cls(
+            id=host.id,
+            name=host.name or "",
+            join_token=join_token,
+            join=join,
+            description=host.description,
+            services=host.services,
+            dns_names=tuple(f"{each.service}={each.name}" for each in host.claims or () if not is_address(each.name)),
+            ip_addresses=tuple(f"{each.service}={each.name}" for each in host.claims or () if is_address(each.name)),
+            joined=host.expires_at is None,
+            expiration_time=None if host.expires_at is None else instant(host.expires_at),
+            create_time=instant(host.created_at),
+            last_proof_time=instant(host.proved_at) if host.proved_at else None,
+            uses=host.uses or 0,
+            joined_with=host.joined_with or "",
+            machines=tuple(
+                Machine(each.address, each.label, each.release, instant(each.at)) for each in machines(host)
+            ),
+            create_index=host.create_index,
+            modify_index=host.modify_index,
+        )
+
+
+class HostsStatus(Document, frozen=True):
+    """Numbers of hosts, and the first of them: failing ones, those at risk, with a shared key, silent, then by name."""
+
+    time: Annotated[datetime, Meta(description="By the clock of this server.")]
+    joined: Count
+    join_tokens: Count
+    shared: Annotated[Count, Meta(description="Hosts whose key several machines use.")]
+    silent: Annotated[Count, Meta(description="Hosts without a login for an hour.")]
+    missing_since_restore: Annotated[Count, Meta(description="Hosts without a login since the latest restore.")]
+    doubt: Annotated[str, Meta(description="Why silent hosts may be running; empty if they could have logged in.")]
+    failing: Annotated[Count, Meta(description="Hosts that report a failure.")]
+    matched: Count
+    hosts: tuple[HostAnswer, ...]

@@ -1,0 +1,85 @@
+"""Handlers of the names and lifetimes that operators grant to services."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from caserver.errors import InvalidRequest, Unavailable
+from caserver.pki.spiffe import check_service_name
+from caserver.server.acl.permissions import SERVICE_WRITE
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import UNMARSHAL, decode
+from caserver.server.api.documents.grants import (
+    GrantChange,
+    GrantedLeaf,
+    GrantResult,
+    GrantsRequest,
+    ServiceGrant,
+    ServiceGrants,
+    read_ttl,
+)
+from caserver.server.api.freshness import fresh_state, reached
+from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.authority.grants.claims import omitted_names
+from caserver.server.operations.grants import ChangeGrant, Names, RenewLeaves
+from caserver.server.state.machine.claims import grants_of
+from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.views.grants import grant_for
+
+
+async def list_services(node: NodeView, call: Call) -> Reply:
+    """Return the services that have names or a lifetime of their own."""
+    check_ca(node, call)
+    state = await fresh_state(node, call)
+    services = tuple(ServiceGrant.of(*each) for each in sorted(grants_of(state).services.items()))
+    return json_reply(node, call, ServiceGrants(services, tuple(omitted_names(state))))
+
+
+async def put_service(node: NodeView, call: Call) -> Reply:
+    """Grant names or a shorter lifetime to all holders of a service; absent members stay."""
+    call.options.only("plan")
+    given = decode(call.text, GrantChange, UNMARSHAL)
+    ttl = None if given.ttl is None else read_ttl(given.ttl)
+    return await _changed(node, call, ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan")))
+
+
+async def delete_service(node: NodeView, call: Call) -> Reply:
+    """Take the granted names and lifetime from a service. It still gets leaves."""
+    call.options.only("plan")
+    return await _changed(node, call, ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan")))
+
+
+async def renew(node: NodeView, call: Call) -> Reply:
+    """Make agents and caches take new keys for the service in ``?service=``. Its former leaves stay valid."""
+    call.options.only("plan", "service")
+    return await _changed(node, call, RenewLeaves(call.options.flags.get("service", ""), call.options.flag("plan")))
+
+
+async def _changed(node: NodeView, call: Call, request: ChangeGrant | RenewLeaves) -> Reply:
+    check_ca(node, call)
+    if not request.service:
+        raise InvalidRequest("Must specify the service")
+    check_service_name(request.service)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
+    await reached(node, answer.index)
+    grant = ServiceGrant.of(request.service, answer.grant)
+    return json_reply(node, call, GrantResult(grant, answer.effects, answer.warnings))
+
+
+async def read_grants(node: NodeView, call: Call) -> Reply:
+    """Return what the caller's CSRs for some services would get; without services for which it lacks the permission."""
+    check_ca(node, call)
+    services = decode(call.text, GrantsRequest, UNMARSHAL).services
+    for each in services:
+        check_service_name(each)
+    state, caller, host_id = await fresh_state(node, call), call.caller(node), ""
+    allowed = await node.gate.covered(caller, [*map(SERVICE_WRITE.of, services)], operation="ReadGrants")
+    with suppress(Unavailable):  # tokens cannot be checked, which does not matter while ACLs are off
+        if (token := node.gate.token(caller)) and token.auth_method == HOST_METHOD:
+            host_id = token.subject
+    found = [
+        GrantedLeaf.of(grant_for(state, service, datacenter=node.settings().datacenter, host_id=host_id))
+        for service, is_allowed in zip(services, allowed, strict=True)
+        if is_allowed
+    ]
+    return json_reply(node, call, found)

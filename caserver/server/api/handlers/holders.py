@@ -1,0 +1,113 @@
+"""``/v1/connect/ca/holders``: what the holders have in effect, on any day.
+
+Any server answers from its own state, and from the receipts and reports of all servers that answer it.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Annotated
+
+from msgspec import Meta
+from msgspec.structs import replace
+
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import Count, Document
+from caserver.server.api.documents.holders import (
+    AtRisk,
+    Confirmed,
+    DueSeconds,
+    Failing,
+    Moving,
+    Straggler,
+    Unable,
+    Written,
+)
+from caserver.server.api.freshness import fresh_state
+from caserver.server.api.handlers.ca_status import Doubt
+from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.authority.rotation.revocation_time import RevocationTime, revocation_time
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.views.evidence import add_partners
+from caserver.server.state.views.reported import Goal
+
+NAMED = 100  # holders of each kind in an answer
+
+
+class RevocationWaits(Document, frozen=True):
+    """What the revocation of a host would wait for now, apart from the time in which programs load their files."""
+
+    leaves: Annotated[Count, Meta(description="That it replaces.")]
+    reissue_seconds: Annotated[int, Meta(description="In which it replaces them.")]
+    first_step_seconds: Annotated[int, Meta(description="Until it may shorten the chains.")]
+    waits_for: Annotated[str, Meta(description="Why the first step is longer than the reissue.")]
+    partner_seconds: Annotated[int, Meta(description="Until partners have confirmed the withdrawal.")]
+    file_partners: Annotated[tuple[str, ...], Meta(description="Trust domains that need a new file.")]
+    better_limit: Annotated[int, Meta(description="A CSRMaxPerSecond that shortens a slow reissue; otherwise 0.")]
+
+    @classmethod
+    def of(cls, found: RevocationTime) -> RevocationWaits:
+        """Build the document."""
+        return cls(
+            leaves=found.leaves,
+            reissue_seconds=found.window,
+            first_step_seconds=found.first_step,
+            waits_for=found.waits_for,
+            partner_seconds=found.partners,
+            file_partners=found.file_partners,
+            better_limit=found.better_limit,
+        )
+
+
+class Holders(Document, frozen=True):
+    """The holders, by whether they have the active root and a leaf under it in effect, and no withdrawn root."""
+
+    confirmed: Confirmed
+    written: Written
+    unable: Unable
+    holders_behind: Count
+    moving: Moving
+    failing: Failing
+    at_risk: AtRisk
+    holders: Annotated[
+        tuple[Straggler, ...], Meta(description=f"The first {NAMED} that fail, that are at risk, and that are behind.")
+    ]
+    unattended: Annotated[
+        tuple[str, ...],
+        Meta(description=f"The first {NAMED} with a silent agent that is behind, and a later one at another place."),
+    ]
+    unknown: Doubt
+    reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
+    due_seconds: DueSeconds
+    revocation: Annotated[RevocationWaits | None, Meta(description="Null if a revocation would keep the active root.")]
+
+
+async def get_holders(node: NodeView, call: Call) -> Reply:
+    """Return how many holders have confirmed the present roots, and those that have not, each with the reason."""
+    check_ca(node, call)
+    await fresh_state(node, call)
+    found = await node.surveyor.current(exact=True)
+    state, evidence, timing = node.log.state, found.evidence, found.timing
+    waits = revocation_time(state, found.census, evidence, node.receipts.reissued(state), timing.now)
+    evidence = replace(evidence)  # the surveyor keeps its own
+    files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
+    add_partners(evidence, state, Goal.of_rotation(state), timing, files)
+    unattended = sorted(evidence.unattended)
+    if timing.is_early:  # such an agent may be healthy, and just later than the other one
+        evidence.moving, unattended = evidence.moving + len(unattended), []
+    document = Holders(
+        confirmed=evidence.confirmed,
+        written=evidence.written,
+        unable=evidence.unable,
+        holders_behind=len(evidence.behind),
+        moving=evidence.moving,
+        failing=len(found.failing),
+        at_risk=len(found.at_risk),
+        holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
+        unattended=tuple(unattended[:NAMED]),
+        unknown=found.census.doubt(),
+        reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
+        due_seconds=evidence.due_seconds(timing.now),
+        revocation=RevocationWaits.of(waits) if waits else None,
+    )
+    return json_reply(node, call, document)

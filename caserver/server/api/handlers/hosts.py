@@ -1,0 +1,139 @@
+"""Handlers of hosts and join tokens."""
+
+from __future__ import annotations
+
+from heapq import nsmallest
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caserver.common.environment import epoch_seconds
+from caserver.common.join_string import JoinString
+from caserver.common.text.fields import Secret
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import decode, instant
+from caserver.server.api.documents.grants import WithNames
+from caserver.server.api.documents.holders import Straggler
+from caserver.server.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
+from caserver.server.api.documents.login import seconds
+from caserver.server.api.freshness import reached
+from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
+from caserver.server.api.handlers.connect_ca import https_servers
+from caserver.server.authority.grants.claims import sharing_warnings
+from caserver.server.node.survey import Survey
+from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
+from caserver.server.state.stored.acl import new_id
+from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, NAMES_LEVEL
+from caserver.server.state.stored.login import Host
+from caserver.server.state.views.contacts import is_shared, is_silent, silence_doubt
+from caserver.server.state.views.levels import require_level
+
+LISTED = 15  # hosts in the status
+_ID_PART = 8  # characters from which a search looks into IDs; many of them contain a word like "db"
+_AT_ONCE = 2000  # hosts; a few milliseconds of work
+
+
+async def create_join_token(node: NodeView, call: Call) -> Reply:
+    """Create a token with which one host can join, or several. Only this answer shows it."""
+    heading = "Bad request: join token decoding failed: "
+    given = decode(call.text, JoinTokenRequest, heading)
+    host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
+    name, uses, lifetime = given.host_name, UNSET if given.uses == 1 else given.uses, seconds(given.ttl, heading)
+    if name is not UNSET or uses is not UNSET:
+        require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "Uses" if name is UNSET else "HostName")
+    request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, name, uses)
+    if given.names.is_given:
+        require_level(node.log.state, node.log.leadership, GRANTS_LEVEL, "a DNS name or IP address of a host")
+        request = replace(request, names=given.names)
+    answer = await node.leader.execute(call.caller(node), request)
+    await reached(node, answer.host.modify_index)
+    document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
+    warnings = _sharing(node, answer.host, given)
+    return json_reply(node, call, replace(document, server_names=_server_names(node), warnings=warnings))
+
+
+def _sharing(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
+    claims = host.claims if host.claims and given.shared else ()
+    return tuple(sharing_warnings(node.log.state, claims, host.id, epoch_seconds(node.clock)))
+
+
+def _join(node: NodeView, host: Host, secret: Secret) -> str:
+    config = node.settings()
+    if not (servers := https_servers(node)):
+        return ""
+    known = node.https_ca.fingerprints if config.auto_tls else ()
+    return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
+
+
+def _server_names(node: NodeView) -> tuple[str, ...]:
+    """Return the names in the certificate of this server, and those that the other servers always have in theirs."""
+    if not node.settings().auto_tls:
+        return ()
+    others = (text for name, each in node.log.leadership.addresses.items() for text in (name, each.host))
+    return tuple(dict.fromkeys((*node.settings().https_names(), *others)))
+
+
+async def list_hosts(node: NodeView, call: Call) -> Reply:
+    """Return the hosts, and the join tokens that were not used yet."""
+    acl = await read_acls(node, call)
+    hosts, survey = sorted(acl.hosts.values(), key=lambda each: each.id), await node.surveyor.current()
+    return await list_reply(node, call, (_listed(node, survey, each) for each in hosts), acl)
+
+
+def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
+    """Add what a host has reported. ``acl:read`` shows this of hosts; other holders need ``operator:read``."""
+    contact = max(host.proved_at, node.surveyor.last_contact(host.id))
+    problems = Straggler.all_of(survey, survey.by_host.get(host.id, ()))
+    return replace(HostAnswer.of(host), last_contact=instant(contact) if contact else None, problems=problems)
+
+
+async def get_hosts_status(node: NodeView, call: Call) -> Reply:
+    """Return how many hosts fail, are silent or share their key, and the first hosts."""
+    acl = await read_acls(node, call)
+    survey = await node.surveyor.current()
+    failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
+    now, restored = epoch_seconds(node.clock), node.log.state.restored_index
+    search, found = call.options.flags.get("search", "").lower(), []
+    joined = shared = silent = missing = 0
+    for host in (each for each in acl.hosts.values() if each.expires_at is None):
+        has_clones, is_late = is_shared(host), is_silent(host, now)
+        joined, shared, silent = joined + 1, shared + has_clones, silent + is_late
+        missing += host.modify_index <= restored
+        if not search or search in _words(host) or (len(search) >= _ID_PART and search in host.id):
+            rank = host.id not in failing, host.id not in at_risk, not has_clones, not is_late, not host.name
+            found.append((rank, host.name or "", host.id, host.credential))
+        if joined % _AT_ONCE == 0:
+            await node.clock.sleep(0)
+    document = HostsStatus(
+        time=instant(now),
+        joined=joined,
+        join_tokens=len(acl.hosts) - joined,
+        shared=shared,
+        silent=silent,
+        missing_since_restore=missing,
+        doubt=silence_doubt(acl, now) if silent else "",
+        failing=len(failing),
+        matched=len(found),
+        hosts=tuple(_listed(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
+    )
+    return acl_reply(node, call, document, acl)
+
+
+def _words(host: Host) -> str:
+    machines = (f"{each.address} {each.label}" for each in host.contacts or ())
+    names = (each.name for each in host.claims or ())
+    return " ".join((host.name or "", host.description, *host.services, *names, *machines)).lower()
+
+
+async def put_host(node: NodeView, call: Call) -> Reply:
+    """Change the services, names or description of a host or join token. Its tokens follow at once."""
+    given = decode(call.text, HostChange, "Bad request: host decoding failed: ")
+    request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description, given.names)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
+    await reached(node, answer.host.modify_index)
+    return json_reply(node, call, replace(HostAnswer.of(answer.host), warnings=_sharing(node, answer.host, given)))
+
+
+async def delete_host(node: NodeView, call: Call) -> Reply:
+    """Delete a host with its tokens, or an unused join token."""
+    return await removed(node, call, RemoveHost(id_of(call.tail, "host ID")))

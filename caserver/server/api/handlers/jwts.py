@@ -1,0 +1,105 @@
+"""Handlers of JWT-SVIDs: tokens, their issuer, and OIDC discovery."""
+
+from __future__ import annotations
+
+from math import ceil
+
+from caserver.common.environment import epoch_seconds
+from caserver.errors import InvalidRequest, NotFound
+from caserver.pki.jwt_svid import checked_audiences, key_set
+from caserver.pki.spiffe import check_service_name
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.acl import duration_seconds
+from caserver.server.api.documents.ca import UNMARSHAL, decode
+from caserver.server.api.documents.jwts import JWT, Discovery, Issuer, IssuerChange, JWTRequest, KeySet
+from caserver.server.api.freshness import fresh_state, reached
+from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
+from caserver.server.state.stored.jwt_issuer import JWTIssuer
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.partner_views import REFRESH_HINT
+
+KEYS_PATH = "/.well-known/jwks.json"
+_CACHED = {"Cache-Control": f"max-age={REFRESH_HINT}"}  # a stolen key must disappear soon
+_SECONDS_MAX = 10**9  # of a duration; the leader has the real limits
+
+
+async def sign(node: NodeView, call: Call) -> Reply:
+    """Return a JWT-SVID of a service."""
+    check_ca(node, call)
+    given, caller = decode(call.text, JWTRequest, UNMARSHAL), call.caller(node)
+    if not given.service:
+        raise InvalidRequest("Must specify the Service")
+    check_service_name(given.service)
+    request = SignJWT(given.service, checked_audiences(given.audiences), _seconds(given.ttl, "TTL") or 0)
+    counted = node.overload.name_of(caller)
+    node.overload.enter(counted)
+    try:
+        return json_reply(node, call, JWT.of(await node.leader.execute(caller, request)))
+    finally:
+        node.overload.leave(counted)
+
+
+async def get_issuer(node: NodeView, call: Call) -> Reply:
+    """Return the settings and the keys of JWT-SVIDs."""
+    check_ca(node, call)
+    return _issuer_reply(node, call, await fresh_state(node, call))
+
+
+async def enable(node: NodeView, call: Call) -> Reply:
+    """Turn JWT-SVIDs on, or change their settings."""
+    call.options.only()
+    given = decode(call.text or "{}", IssuerChange, UNMARSHAL)
+    ttl, period = _seconds(given.ttl, "TTL"), _seconds(given.rotation_period, "RotationPeriod")
+    return await _changed(node, call, ChangeIssuer(True, given.url, ttl, given.algorithm, period))
+
+
+async def disable(node: NodeView, call: Call) -> Reply:
+    """Turn JWT-SVIDs off, and erase their keys and settings."""
+    call.options.only()
+    return await _changed(node, call, ChangeIssuer(False))
+
+
+async def rotate(node: NodeView, call: Call) -> Reply:
+    """Let the next key sign JWT-SVIDs now. Tokens of the former one stay valid."""
+    call.options.only("force")
+    return await _changed(node, call, RotateJWTKey(call.options.flag("force")))
+
+
+async def _changed(node: NodeView, call: Call, request: ChangeIssuer | RotateJWTKey) -> Reply:
+    check_ca(node, call)
+    answer = await node.leader.execute(call.writer(node, request, repr(request)), request)
+    await reached(node, answer.index)
+    return _issuer_reply(node, call, node.log.state, answer.warnings)
+
+
+def _issuer_reply(node: NodeView, call: Call, state: CAState, warnings: tuple[str, ...] = ()) -> Reply:
+    return json_reply(node, call, Issuer.of(state.jwt or JWTIssuer(), epoch_seconds(node.clock), warnings))
+
+
+def _seconds(text: str | None, key: str) -> int | None:
+    if text is None:
+        return None
+    seconds = duration_seconds(text, f"{key}: write a duration such as 5m: ")
+    if not 0 <= seconds <= _SECONDS_MAX:
+        raise InvalidRequest(f"{key}: {text[:40]} is negative or too long; write a duration such as 5m")
+    return ceil(seconds)
+
+
+async def get_discovery(node: NodeView, call: Call) -> Reply:
+    """Return the document of OIDC discovery, if the issuer has a URL."""
+    check_ca(node, call)
+    issuer = (await fresh_state(node, call)).jwt
+    if not issuer or issuer.settings is None or not issuer.settings.url:
+        raise NotFound("there is no issuer URL; to set one, run: caserver connect ca jwt-issuer enable -url=URL")
+    url = issuer.settings.url
+    # Both, because verifiers read this only once, and the algorithm may change.
+    return json_reply(node, call, Discovery(url, url.rstrip("/") + KEYS_PATH, ("ES256", "RS256")), _CACHED)
+
+
+async def get_keys(node: NodeView, call: Call) -> Reply:
+    """Return the keys of JWT-SVIDs as a JWK set for OIDC; it is empty while they are off."""
+    check_ca(node, call)
+    issuer = (await fresh_state(node, call)).jwt or JWTIssuer()
+    keys = ({**each, "alg": "RS256" if each["kty"] == "RSA" else "ES256"} for each in key_set(issuer.published, "sig"))
+    return json_reply(node, call, KeySet(tuple(keys)), _CACHED)

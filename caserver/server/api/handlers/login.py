@@ -1,0 +1,149 @@
+"""Handlers of logins: auth methods and binding rules, and the tokens that they give. The leader decides all of it."""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+
+from msgspec.structs import replace
+
+from caserver.common.text.fields import Secret
+from caserver.errors import InvalidRequest
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import decode
+from caserver.server.api.documents.login import (
+    AuthMethodAnswer,
+    BindingRuleAnswer,
+    JoinRequest,
+    LoginRequest,
+    decode_auth_method,
+    decode_binding_rule,
+)
+from caserver.server.api.freshness import reached
+from caserver.server.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
+from caserver.server.operations.login import (
+    CreateBindingRule,
+    Join,
+    LogIn,
+    LogOut,
+    PutAuthMethod,
+    RemoveAuthMethod,
+    RemoveBindingRule,
+    UpdateBindingRule,
+)
+from caserver.server.state.stored.acl import new_id
+
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_DECODING = "Bad request: Failed to decode request body: "
+
+
+async def log_in(node: NodeView, call: Call) -> Reply:
+    """Create a token for the holder of a JWT. Only this answer shows its secret."""
+    given = decode(call.text, LoginRequest, _DECODING)
+    accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
+    request = LogIn(given.auth_method, Secret(given.bearer_token), dict(given.meta), accessor_id, secret)
+    return await written_token(node, call, request, secret)
+
+
+async def log_out(node: NodeView, call: Call) -> Reply:
+    """Delete the caller's token, which came from a login."""
+    return await removed(node, call, LogOut())
+
+
+async def join(node: NodeView, call: Call) -> Reply:
+    """Create a token for a host that proves that it has its key. Only this answer shows its secret."""
+    given = decode(call.text, JoinRequest, _DECODING)
+    accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
+    join_token = Secret(given.join_token) if given.join_token else None
+    return await written_token(node, call, Join(Secret(given.proof), join_token, accessor_id, secret), secret)
+
+
+# Auth methods ---------------------------------------------------------------------------------------------------------
+
+
+async def list_auth_methods(node: NodeView, call: Call) -> Reply:
+    """Return all auth methods without their configuration."""
+    acl = await read_acls(node, call)
+    methods = [AuthMethodAnswer.of(each, listed=True) for _, each in sorted(acl.auth_methods.items())]
+    return acl_reply(node, call, methods, acl)
+
+
+async def get_auth_method(node: NodeView, call: Call) -> Reply:
+    """Return one auth method by its name."""
+    name = id_of(call.tail, "auth method name", fold=False)
+    acl = await read_acls(node, call)
+    method = acl.auth_method(name)
+    if method is None:
+        return Reply(status=HTTPStatus.NOT_FOUND)
+    return acl_reply(node, call, AuthMethodAnswer.of(method), acl)
+
+
+async def put_auth_method(node: NodeView, call: Call) -> Reply:
+    """Create or replace an auth method."""
+    method, kind = decode_auth_method(call.text)
+    if call.tail and method.name not in {"", call.tail}:
+        raise InvalidRequest("Bad request: AuthMethod Name in URL and payload do not match")
+    request = PutAuthMethod(replace(method, name=method.name or call.tail), kind)
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
+    await reached(node, answer.method.modify_index)
+    return json_reply(node, call, AuthMethodAnswer.of(answer.method))
+
+
+async def delete_auth_method(node: NodeView, call: Call) -> Reply:
+    """Delete an auth method with its binding rules and all tokens that it gave."""
+    return await removed(node, call, RemoveAuthMethod(id_of(call.tail, "auth method name", fold=False)))
+
+
+# Binding rules --------------------------------------------------------------------------------------------------------
+
+
+async def list_binding_rules(node: NodeView, call: Call) -> Reply:
+    """Return all binding rules; ``?authmethod=`` selects those of one auth method."""
+    acl = await read_acls(node, call)
+    method = call.options.flags.get("authmethod", "")
+    rules = acl.rules_of(method) if method else [each for _, each in sorted(acl.binding_rules.items())]
+    return acl_reply(node, call, [BindingRuleAnswer.of(each) for each in rules], acl)
+
+
+async def create_binding_rule(node: NodeView, call: Call) -> Reply:
+    """Create a binding rule."""
+    rule = decode_binding_rule(call.text)
+    if rule.id:
+        raise InvalidRequest("Bad request: BindingRule ID in URL and payload do not match")
+    return await _written_rule(node, call, CreateBindingRule(replace(rule, id=new_id(node.entropy.bytes(16)))))
+
+
+async def get_binding_rule(node: NodeView, call: Call) -> Reply:
+    """Return one binding rule by its ID."""
+    rule_id = _rule_id(call)
+    acl = await read_acls(node, call)
+    rule = acl.binding_rules.get(rule_id)
+    if rule is None:
+        return Reply(status=HTTPStatus.NOT_FOUND)
+    return acl_reply(node, call, BindingRuleAnswer.of(rule), acl)
+
+
+async def put_binding_rule(node: NodeView, call: Call) -> Reply:
+    """Replace a binding rule."""
+    rule_id, rule = _rule_id(call), decode_binding_rule(call.text)
+    if rule.id not in {"", rule_id}:
+        raise InvalidRequest("Bad request: BindingRule ID in URL and payload do not match")
+    return await _written_rule(node, call, UpdateBindingRule(replace(rule, id=rule_id)))
+
+
+async def delete_binding_rule(node: NodeView, call: Call) -> Reply:
+    """Delete a binding rule; tokens that it gave stay."""
+    return await removed(node, call, RemoveBindingRule(_rule_id(call)))
+
+
+def _rule_id(call: Call) -> str:
+    rule_id = id_of(call.tail, "binding rule ID")
+    if not _UUID.fullmatch(rule_id):
+        raise InvalidRequest("failed acl binding rule lookup: index error: UUID must be 36 characters")
+    return rule_id
+
+
+async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule | UpdateBindingRule) -> Reply:
+    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
+    await reached(node, answer.rule.modify_index)
+    return json_reply(node, call, BindingRuleAnswer.of(answer.rule))

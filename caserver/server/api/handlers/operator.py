@@ -1,0 +1,231 @@
+"""Handlers of ``/v1/operator`` and ``/v1/status``: servers, leader, health and readiness."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from http import HTTPStatus
+
+from msgspec.structs import replace
+
+from caserver.common.environment import first
+from caserver.common.net.host_port import host_port
+from caserver.errors import CaserverError, InvalidRequest, NoLeader, NotFound
+from caserver.server.acl.permissions import OPERATOR_READ, Caller
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import Success
+from caserver.server.api.documents.servers import (
+    AuditEntries,
+    AuditEntry,
+    Autopilot,
+    Health,
+    Keyring,
+    KeyringHost,
+    Live,
+    PeerAdded,
+    RaftConfiguration,
+    contact_text,
+)
+from caserver.server.api.freshness import fresh_state
+from caserver.server.authority import key_reach
+from caserver.server.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
+from caserver.server.config.addresses import is_host, is_wildcard
+from caserver.server.config.servers import PORT_MAX, name_fault
+from caserver.server.operations.cluster import (
+    AddPeer,
+    PeersChanged,
+    ReadAudit,
+    ReadBackups,
+    ReadServers,
+    RemovePeer,
+    ServersRead,
+    TransferLeadership,
+)
+from caserver.server.state.log import is_removed
+from caserver.server.state.views.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
+from caserver.server.state.views.partner_views import lacking_authority
+
+AUDIT_ENTRIES = 20  # in an answer, by default
+_GIVEN_MAX = 300  # characters of a name or an address; valid ones are shorter
+_HOST_PORT = re.compile(r"(?:\[(.+)\]|([^:]+))(?::([0-9]{1,5}))?")
+_HOST = re.compile(r"[^%]+|.*:.*%[\w.-]{1,15}", re.ASCII)  # only an IPv6 address has a zone
+
+
+async def get_leader(node: NodeView, call: Call) -> Reply:
+    """Return the leader's Raft address, or an empty text if this server knows no leader."""
+    call.check_datacenter(node)
+    return json_reply(node, call, node.cluster.raft_address(node.log.leadership.leader))
+
+
+async def get_peers(node: NodeView, call: Call) -> Reply:
+    """Return the Raft addresses of the listed servers, as far as this one knows them."""
+    call.check_datacenter(node)
+    return json_reply(node, call, list(filter(None, map(node.cluster.raft_address, node.log.leadership.servers))))
+
+
+async def get_live(node: NodeView, call: Call) -> Reply:
+    """Answer that the process runs."""
+    return json_reply(node, call, Live())
+
+
+async def get_ready(node: NodeView, call: Call) -> Reply:
+    """Return whether this server can serve, and why it is degraded; 503 if it cannot."""
+    found = node.ready()
+    status = HTTPStatus.OK if found.ready else HTTPStatus.SERVICE_UNAVAILABLE
+    # For the page: a refused request would stand in the audit trail.
+    login = "required" if node.gate.would_refuse(Caller(), OPERATOR_READ) else "optional"
+    return json_reply(node, call, found, {"X-Caserver-Login": login}, status=status)
+
+
+async def get_https_ca(node: NodeView, call: Call) -> Reply:
+    """Return the CAs of the HTTPS certificates that servers issue for themselves, each with its signature of the list."""
+    call.check_datacenter(node)
+    return json_reply(node, call, node.https_ca.listed(call.options.flags.get("nonce", "")))
+
+
+async def get_raft_configuration(node: NodeView, call: Call) -> Reply:
+    """Return all servers with address, leader and vote."""
+    call.check_datacenter(node)
+    return json_reply(node, call, RaftConfiguration.of(await _servers(node, call), node.cluster))
+
+
+async def _servers(node: NodeView, call: Call) -> ServersRead:
+    """Return the servers as the leader sees them, or with ``?stale`` as this server does."""
+    if call.options.stale:
+        return servers(await node.raft.status(), now=node.clock.now().timestamp())
+    return await node.leader.execute(call.caller(node), ReadServers(consistent=call.options.consistent))
+
+
+async def transfer_leader(node: NodeView, call: Call) -> Reply:
+    """Transfer leadership to the server in ``?id=``, by default to the most up-to-date one; wait until it leads."""
+    call.check_datacenter(node)
+    if node.log.leadership.leader is None:
+        await fresh_state(node, call)  # waits for an election
+    leader = node.log.leadership.leader
+    if leader is None:
+        raise NoLeader
+    request = TransferLeadership(to=call.options.flags.get("id") or None, away_from=leader)
+    await node.leader.execute(call.caller(node), request)
+    return json_reply(node, call, Success())
+
+
+async def add_peer(node: NodeView, call: Call) -> Reply:
+    """Add a running server to the list; 202 with its progress until it has caught up."""
+    call.check_datacenter(node)
+    name, given = (call.options.flags.get(each, "") for each in ("id", "address"))
+    if remedy := name_fault(name):
+        raise InvalidRequest(f"id {json.dumps(name[:_GIVEN_MAX])} is not a valid name of a server: {remedy}")
+    if (address := _address(node, given)) is None:
+        raise InvalidRequest(
+            f"address {json.dumps(given[:_GIVEN_MAX])} is not valid: give the IP address or DNS name that the other "
+            "servers connect to, as HOST, HOST:PORT or [IPv6]:PORT"
+        )
+    found = await _change_peers(node, call, AddPeer(name, *address))
+    status = HTTPStatus.ACCEPTED if found.waiting else HTTPStatus.OK
+    return json_reply(node, call, PeerAdded(found.servers, found.waiting), status=status)
+
+
+async def remove_peer(node: NodeView, call: Call) -> Reply:
+    """Remove a server from the list; its process then ends."""
+    call.check_datacenter(node)
+    name, given = (call.options.flags.get(each, "")[:_GIVEN_MAX] for each in ("id", "address"))
+    if bool(name) == bool(given):
+        missing = "either ?id with the server's ID or ?address with IP:port of peer to remove"
+        raise InvalidRequest(f"Bad request: Must specify {'only one of ?id or ?address' if name else missing}")
+    address = host_port(*found) if (found := _address(node, given)) else given
+    holders = [each for each in node.log.leadership.peers if node.cluster.raft_address(each) == address]
+    is_own = name == node.node_name if name else address == node.cluster.raft_address(node.node_name) and not holders
+    # A removed server stops, so it may not live to get the answer of the leader.
+    ends = [node.log.changed(is_removed, seen=False)] if is_own else []
+    try:
+        await first(*ends, _change_peers(node, call, RemovePeer(name, address)))
+    except NotFound as exc:
+        raise InvalidRequest(f"{'id' if name else 'address'} {json.dumps(name or given)} {exc.detail}") from exc
+    return Reply()
+
+
+def _address(node: NodeView, given: str) -> tuple[str, int] | None:
+    """Return host and port, by default the server port of this server; None if no server can have the address."""
+    found = _HOST_PORT.fullmatch(given)
+    host, port = (found[1] or found[2], found[3]) if found else (given, None)
+    number = int(port) if port else node.cluster.addresses[node.node_name][1]
+    is_valid = is_host(host) and _HOST.fullmatch(host) and not is_wildcard(host) and 0 < number <= PORT_MAX
+    return (host, number) if is_valid else None
+
+
+async def _change_peers(node: NodeView, call: Call, request: AddPeer | RemovePeer) -> PeersChanged:
+    try:
+        return await node.leader.execute(call.caller(node), request)
+    except NoLeader as exc:
+        remedy = (
+            "only a majority of the servers can change their list; start them, or see `caserver help lost-majority`"
+        )
+        raise NoLeader(f"{exc.detail}: {remedy}") from exc
+
+
+async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
+    """Return the health of the servers as the leader sees it; 429 if one is unhealthy."""
+    call.check_datacenter(node)
+    found = await _servers(node, call)
+    followers = [
+        each.name for each in found.servers if each.healthy and not each.leader and each.name != node.node_name
+    ]
+    local = await asyncio.gather(*(ask(node, name) for ask in (_backup_problems, _key_problems) for name in followers))
+    found = replace(found, problems=sum(local, found.problems))
+    code = HTTPStatus.OK if are_healthy(found) else HTTPStatus.TOO_MANY_REQUESTS
+    return json_reply(node, call, Health.of(found, node.cluster), status=code)
+
+
+async def _backup_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:
+    """Ask another server about its backups. It cannot answer at cluster level 1."""
+    try:
+        return (await node.leader.ask(server, Caller(source=node.node_name), ReadBackups())).problems
+    except CaserverError:
+        return ()
+
+
+async def _key_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:
+    """Ask another server whether it can sign with the key of the active root, if that is in a device."""
+    if (check := key_reach.active_key(node.log.state)) is None:
+        return ()
+    try:
+        problem = (await node.leader.ask(server, Caller(source=node.node_name), check)).problem
+    except CaserverError as exc:
+        problem = f"it is unknown whether {server} can sign: {exc.detail}"
+    return key_reach.with_code(problem)
+
+
+async def get_autopilot_configuration(node: NodeView, call: Call) -> Reply:
+    """Return the limits by which a server counts as healthy."""
+    call.check_datacenter(node)
+    found = await node.raft.status()
+    limits = Autopilot(last_contact_threshold=contact_text(found.contact_max), max_trailing_logs=TRAILING_MAX)
+    return json_reply(node, call, limits)
+
+
+async def get_audit(node: NodeView, call: Call) -> Reply:
+    """Return recent changes and refusals on the leader."""
+    call.check_datacenter(node)
+    found = await node.leader.execute(call.caller(node), ReadAudit(call.options.number("limit", AUDIT_ENTRIES)))
+    acl = node.log.state.acl
+    return json_reply(node, call, AuditEntries(found.server, tuple(AuditEntry.of(each, acl) for each in found.events)))
+
+
+async def get_keyring(node: NodeView, call: Call) -> Reply:
+    """Return which keys of the cluster secret each server has, which can be removed, and the next step of a change."""
+    call.check_datacenter(node)
+    state = await fresh_state(node, call)
+    status, history = keyring_status(state, node.log.leadership), node.key_history()
+    changes_ca = node.settings().auto_tls and len(status.keys) > 1
+    behind = hosts_behind(state, history.since) if changes_ca else []
+    partners = lacking_authority(state, node.https_ca.fingerprints[0]) if len(status.keys) > 1 else []
+    document = replace(
+        Keyring.of(status, history),
+        before_removal=steps_for_clients(state, len(behind)) if changes_ca else (),
+        next_step=next_step(status, history, len(behind), partners),
+        partners_behind=tuple(partners),
+        hosts_behind=tuple(KeyringHost(each.id, each.name or "", each.services) for each in behind),
+        older_roots=tuple(root.id for root in history.exposed(state)),
+    )
+    return json_reply(node, call, document)

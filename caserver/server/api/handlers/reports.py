@@ -1,0 +1,92 @@
+"""``/v1/connect/ca/report``: a holder says what is in effect for its services."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+import msgspec
+
+from caserver.errors import Conflict, InvalidRequest
+from caserver.pki.effect_report import Obstacle, Report, tag_of_id
+from caserver.pki.spiffe import check_service_name
+from caserver.server.acl.permissions import SERVICE_WRITE
+from caserver.server.api.call import Call, NodeView, Reply
+from caserver.server.api.documents.ca import UNMARSHAL
+from caserver.server.api.handlers.connect_ca import check_ca, report_header
+from caserver.server.state.machine.removals import withdrawn_ids
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.grants import settings_of
+from caserver.server.state.views.reasons import Reason
+from caserver.server.state.views.reported import Reported
+
+_KNOWN = {each.value: each.value for each in Obstacle} | {"": ""}
+_UNKNOWN_MAX = 3  # roots
+_DECODER = msgspec.json.Decoder(Report)
+
+
+async def put_report(node: NodeView, call: Call) -> Reply:
+    """Note which roots and leaves the services of the caller use. Services that it may not have are ignored."""
+    check_ca(node, call)
+    if not (header := report_header(node, node.log.state)):
+        raise Conflict("the servers take no reports yet; see: caserver operator upgrade status")
+    report = _read(call)
+    for each in report.services:
+        check_service_name(each.service)
+    wanted = [SERVICE_WRITE.of(each.service) for each in report.services]
+    allowed = await node.gate.covered(call.caller(node), wanted, operation="Report")
+    node.receipts.admit_report(holder := call.holder(node), len(report.services))
+    state, now = node.log.state, int(node.gate.now())
+    last_expiry = max([now + settings_of(state).leaf_ttl, *(root.leaf_not_after_max for root in state.roots)])
+    known = _known_tags(state)
+    reports = [
+        Reported(
+            service=each.service,
+            holder=holder,
+            reporter=report.reporter,
+            not_after=min(each.expires_at, last_expiry),
+            roots=_bounded(each.roots, known),
+            path=_bounded(each.path, known),
+            confirmed=each.confirmed,
+            obstacle=_KNOWN.get(each.obstacle, Reason.OTHER.value),
+            due_at=now + each.due_in,
+            serves_bundle=each.serves_bundle,
+            is_last=report.is_last,
+            seen_at=now,
+            at=0.0,
+            is_transient=report.is_transient,
+            unchecked=each.unchecked,
+            run=report.run or "",
+        )
+        for each, is_allowed in zip(report.services, allowed, strict=True)
+        if is_allowed
+    ]
+
+    def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
+        if is_sent:  # otherwise this server may have hung, and the holder has sent later reports to another one
+            node.receipts.note_reports(reports)
+
+    return Reply(headers=header, on_end=note)
+
+
+def _known_tags(state: CAState) -> frozenset[str]:
+    return _tags_of(frozenset(withdrawn_ids(state).union(root.id for root in state.roots)))
+
+
+@lru_cache(maxsize=2)
+def _tags_of(root_ids: frozenset[str]) -> frozenset[str]:
+    return frozenset(map(tag_of_id, root_ids))
+
+
+def _bounded(tags: tuple[str, ...], known: frozenset[str]) -> tuple[str, ...]:
+    """Return the roots in a report, but only a few that this server does not know: a restore has lost them, or they are new."""
+    if known.issuperset(tags):
+        return tuple(dict.fromkeys(tags))
+    others = [each for each in tags if each not in known][:_UNKNOWN_MAX]
+    return tuple(dict.fromkeys(each for each in tags if each in known or each in others))
+
+
+def _read(call: Call) -> Report:
+    try:
+        return _DECODER.decode(call.text)
+    except (ValueError, RecursionError) as exc:
+        raise InvalidRequest(f"{UNMARSHAL}{exc}; /openapi.json has the form of a report") from exc

@@ -1,0 +1,113 @@
+"""``/v1/connect/ca/revoke``: end the leaves of a stolen host, token or key."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Annotated, Literal
+
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import asdict, replace
+
+from caserver.errors import Conflict, InvalidQuery
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import Count, Document, instant
+from caserver.server.api.documents.holders import Confirmed, DueSeconds, Moving, Straggler, Unable, Written
+from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.operations.ca import RevocationReport, Revoke
+from caserver.server.state.stored.model import Stolen
+from caserver.server.state.views.reported import RevocationStep, takes_reports
+
+_ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
+_UNCHECKED = "Holders that are not behind and have files, but in whose programs no check has ruled out the old roots."
+_KINDS: dict[str, Literal["host", "token", "service"]] = {"host": "host", "accessor-id": "token", "service": "service"}
+
+
+class RevocationStatus(Document, frozen=True):
+    """How far the latest revocation is, or the plan of one."""
+
+    stolen: tuple[str, ...]
+    root_ids: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="Roots that must still leave the bundle of the servers, or of a holder; none: it is finished."
+        ),
+    ]
+    steps: Annotated[tuple[str, ...], Meta(description="Steps that this request took; in a plan, all that are left.")]
+    warnings: tuple[str, ...]
+    valid_until: Annotated[datetime | None, Meta(description="When stolen leaves expire that it cannot end.")]
+    may_withdraw: Annotated[bool, Meta(description="Whether no holder is left that this request waits for.")]
+    reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
+    holders_behind: Count
+    behind: Annotated[tuple[Straggler, ...], Meta(description="The first 100 of them.")]
+    unknown: Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
+    pod_seconds: Annotated[int, Meta(description="Until the pods that need these roots have new leaves by themselves.")]
+    pod_advice: Annotated[tuple[str, ...], Meta(description="Lines with that time, and the workloads to restart.")]
+    step: Annotated[RevocationStep | UnsetType, Meta(description="The last one that is done. " + _ABSENT)] = UNSET
+    confirmed: Confirmed | UnsetType = UNSET
+    unchecked: Annotated[Count | UnsetType, Meta(description=_UNCHECKED)] = UNSET
+    written: Written | UnsetType = UNSET
+    unable: Unable | UnsetType = UNSET
+    moving: Moving | UnsetType = UNSET
+    due_seconds: DueSeconds | UnsetType = UNSET
+    undelivered: Annotated[tuple[str, ...] | UnsetType, Meta(description="Partners that need a new file.")] = UNSET
+
+    @classmethod
+    def of(cls, report: RevocationReport) -> RevocationStatus:
+        """Build the document."""
+        document = cls(
+            stolen=report.stolen,
+            root_ids=report.root_ids,
+            steps=report.steps,
+            warnings=report.warnings,
+            valid_until=None if report.valid_until is None else instant(report.valid_until),
+            may_withdraw=report.may_withdraw,
+            reissue_seconds=report.reissue_left,
+            holders_behind=report.holders_behind,
+            behind=tuple(Straggler(*each) for each in report.behind),
+            unknown=report.unknown,
+            pod_seconds=report.pod_seconds,
+            pod_advice=report.pod_advice,
+        )
+        if not (found := report.confirmations):
+            return document
+        members = asdict(found)
+        return replace(document, behind=tuple(map(Straggler.of, members.pop("findings"))), **members)
+
+
+async def revoke(node: NodeView, call: Call) -> Reply:
+    """Begin a revocation, or continue the latest one, up to ``?step=``. A step waits until holders have followed the last."""
+    check_ca(node, call)
+    options = call.options
+    options.only(*_KINDS, "all", "step", "force", "leave-root", "delivered", "plan")
+    step = options.flags.get("step", RevocationStep.ROTATE)
+    if step not in tuple(RevocationStep):
+        raise InvalidQuery(f"Invalid step; use one of {', '.join(RevocationStep)}")
+    request = Revoke(
+        _stolen(call),
+        RevocationStep(step),
+        force=options.flag("force"),
+        leave_root=options.flag("leave-root"),
+        dry_run=options.flag("plan"),
+        delivered=_delivered(node, call),
+    )
+    return json_reply(node, call, RevocationStatus.of(await node.leader.execute(call.writer(node, request), request)))
+
+
+def _delivered(node: NodeView, call: Call) -> tuple[str, ...] | UnsetType:
+    if "delivered" not in call.options.flags:
+        return UNSET
+    if not takes_reports(node.log.state, node.log.leadership):  # an older leader could not read the request
+        raise Conflict("delivered needs release 0.4.0 on all servers; until then, a revocation waits for no file")
+    return tuple(each.strip().lower() for each in call.options.flags["delivered"].split(","))
+
+
+def _stolen(call: Call) -> Stolen | None:
+    flags, is_all = call.options.flags, call.options.flag("all")
+    named = [Stolen(kind, flags[name]) for name, kind in _KINDS.items() if name in flags]
+    if len(named) + is_all > 1:
+        raise InvalidQuery("Name only one of ?host=, ?accessor-id=, ?service= and ?all")
+    if named and not named[0].id:  # perhaps an empty variable of a script
+        raise InvalidQuery(f"The name of the {named[0].kind} is empty; nothing has changed")
+    if call.options.flag("leave-root") and not is_all:
+        raise InvalidQuery("?leave-root needs ?all")
+    return Stolen("all") if is_all else next(iter(named), None)

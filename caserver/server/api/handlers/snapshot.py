@@ -1,0 +1,61 @@
+"""Handlers of ``/v1/snapshot``: save the whole state as a file, and restore it."""
+
+from __future__ import annotations
+
+from caserver.errors import InvalidQuery
+from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.documents.ca import Document
+from caserver.server.api.freshness import confirm, fresh_state, metadata, reached
+from caserver.server.state.views.restore_report import Effect, Kind
+
+SNAPSHOT_TYPE = "application/x-gzip"
+
+
+class RestoreChange(Document, frozen=True):
+    """Effect of a restore on one object."""
+
+    kind: Kind
+    id: str
+    description: str
+    effect: Effect
+
+
+class RestoreReport(Document, frozen=True):
+    """Effects of a restore."""
+
+    changes: tuple[RestoreChange, ...]
+    warnings: tuple[str, ...]
+
+
+async def get_snapshot(node: NodeView, call: Call) -> Reply:
+    """Return a snapshot of this server's state, as fresh as the options ask."""
+    call.check_datacenter(node)
+    state = await fresh_state(node, call)
+    headers = metadata(node, state.index, stale=call.options.stale)
+    return Reply(headers=headers, content_type=SNAPSHOT_TYPE, pieces=await node.backups.save(state))
+
+
+async def admit_snapshot(node: NodeView, call: Call) -> None:
+    """Refuse a restore that cannot begin now, before its body is read."""
+    call.check_datacenter(node)
+    await node.backups.admit(call.caller(node))
+
+
+async def put_snapshot(node: NodeView, call: Call) -> Reply:
+    """Restore the uploaded snapshot on all servers; answer when this server has the restored state."""
+    if call.options.flags.keys() & {"plan", "dry-run"}:
+        raise InvalidQuery("nothing was restored: for a dry run, use PUT /v1/snapshot/plan")
+    wants_report = call.options.flag("report")
+    await confirm(node)
+    index, report = await node.backups.restore(call.caller(node), call.body)
+    await reached(node, index)
+    return json_reply(node, call, RestoreReport.from_attributes(report)) if wants_report else Reply()
+
+
+async def plan_snapshot(node: NodeView, call: Call) -> Reply:
+    """Return the effects that a restore of the uploaded snapshot would have.
+
+    It has a path of its own, because an earlier release would ignore an option and restore.
+    """
+    await confirm(node)
+    return json_reply(node, call, RestoreReport.from_attributes(await node.backups.plan(call.body)))

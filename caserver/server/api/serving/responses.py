@@ -1,0 +1,130 @@
+"""Turns replies and errors into the bytes of HTTP answers, with Consul's headers and plain texts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from email.utils import format_datetime
+from enum import IntEnum, auto
+from http import HTTPStatus
+
+from caserver.common.environment import Clock
+from caserver.errors import CaserverError, ProviderUnavailable, RateLimited
+from caserver.server.api import status
+from caserver.server.api.call import Body, Reply
+from caserver.server.api.http.front import SlowBody
+from caserver.server.api.http.incoming import Request
+from caserver.server.api.http.origin import Restrictions
+
+PROVIDER_RETRY = 5  # seconds; the server checks an unavailable provider as often
+_TEXT = "text/plain; charset=utf-8"
+_VERSION = "1.1"  # others have no chunks, and close by default
+_NOT_MODIFIED = HTTPStatus.NOT_MODIFIED.value
+_PHRASES = {each.value: each.phrase for each in HTTPStatus}
+_WEIGHT = re.compile(r"[0-9]+(\.[0-9]*)?|\.[0-9]+")
+
+
+def text_reply(text: str, code: int, headers: Mapping[str, str] | None = None) -> Reply:
+    """Return a plain text."""
+    return Reply(Body(text.encode("utf-8", "replace")), headers or {}, content_type=_TEXT, status=code)
+
+
+def error_reply(error: CaserverError, headers: Mapping[str, str] | None = None) -> Reply:
+    """Return the text and status of an error, with Retry-After where a retry helps."""
+    if isinstance(error, SlowBody):
+        return text_reply(error.detail, HTTPStatus.REQUEST_TIMEOUT)
+    found = dict(headers or {})
+    if isinstance(error, RateLimited):
+        found["Retry-After"] = str(max(1, round(error.retry_after)))
+    elif isinstance(error, ProviderUnavailable):
+        found["Retry-After"] = str(PROVIDER_RETRY)
+    return text_reply(status.text_of(error), status.status_of(error), found)
+
+
+def method_reply(method: str, allow: str) -> Reply:
+    """Answer OPTIONS, and refuse a method that the path does not have."""
+    headers = {"Allow": allow}
+    if method == "OPTIONS":
+        return Reply(headers=headers)
+    return text_reply(f"method {method} not allowed", HTTPStatus.METHOD_NOT_ALLOWED, headers)
+
+
+def accepts_gzip(header: str) -> bool:
+    """Whether Accept-Encoding names gzip with a weight above zero; the last mention counts."""
+    accepted = False
+    for each in header.split(","):
+        name, *parameters = (part.strip().lower() for part in each.split(";"))
+        if name == "gzip":
+            weights = [part[2:] for part in parameters if part.startswith("q=")]
+            accepted = not weights or bool(_WEIGHT.fullmatch(weights[-1]) and float(weights[-1]) > 0)
+    return accepted
+
+
+class Kind(IntEnum):
+    """Decides which headers an answer gets besides those of its reply."""
+
+    UNROUTED = auto()  # of a path that is not in the table
+    PUBLIC = auto()
+    SECRET = auto()
+
+
+class Encoder:
+    """Encodes answers. A shared reply is encoded once in each second, which is the precision of the date."""
+
+    def __init__(self, clock: Clock, restrictions: Restrictions) -> None:
+        self._clock = clock
+        self._restrictions = restrictions
+        self._second_ends = 0.0  # monotonic
+        self._headers: dict[Kind, dict[str, str]] = {}
+        self._shared: dict[tuple[object, ...], bytes] = {}
+
+    def encode(self, request: Request, reply: Reply, kind: Kind, *, is_last: bool) -> bytes:
+        """Return the answer as it is sent, without its body if the reply is in pieces."""
+        if (now := self._clock.monotonic()) >= self._second_ends:
+            self._begin_second(now)
+        accepted = request.headers.get("accept-encoding")
+        gzip = accepted is not None and kind is not Kind.UNROUTED and (accepted == "gzip" or accepts_gzip(accepted))
+        if not reply.is_shared:
+            return _encode(request, reply, self._headers[kind], gzip=gzip, is_last=is_last)
+        key = (reply, kind, request.method, request.version, gzip, is_last)
+        data = self._shared.get(key)
+        if data is None:
+            data = self._shared[key] = _encode(request, reply, self._headers[kind], gzip=gzip, is_last=is_last)
+        return data
+
+    def _begin_second(self, now: float) -> None:
+        moment = self._clock.now()
+        self._second_ends, self._shared = now + 1.0 - moment.microsecond / 1e6, {}
+        for kind in Kind:
+            headers = self._headers[kind] = {}
+            if kind is not Kind.UNROUTED:
+                headers["Vary"] = "Accept-Encoding"
+                self._restrictions.add_headers(headers, secret=kind is Kind.SECRET)
+            headers["Date"] = format_datetime(moment, usegmt=True)
+
+
+def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip: bool, is_last: bool) -> bytes:
+    if (tag := reply.headers.get("ETag")) and tag == request.headers.get("if-none-match"):
+        reply = Reply(headers=reply.headers, status=_NOT_MODIFIED)
+    fields = {**reply.headers, **headers}
+    body = b""
+    if reply.body is not None:
+        body = reply.body.plain
+        if gzip:
+            body = reply.body.gzipped
+            fields["Content-Encoding"] = "gzip"
+    if reply.body is not None or reply.pieces is not None:
+        fields["Content-Type"] = reply.content_type
+    if reply.status == _NOT_MODIFIED:
+        pass  # it has no body, and the length would be that of the file
+    elif reply.pieces is None or request.version != _VERSION:
+        fields["Content-Length"] = str(len(body) if reply.pieces is None else sum(map(len, reply.pieces)))
+    else:
+        fields["Transfer-Encoding"] = "chunked"
+    if is_last:
+        fields["Connection"] = "close"
+    elif request.version != _VERSION:
+        fields["Connection"] = "keep-alive"
+    lines = "\r\n".join(map(": ".join, fields.items()))
+    head = f"HTTP/{request.version} {reply.status} {_PHRASES[reply.status]}\r\n{lines}\r\n\r\n"
+    return head.encode("utf-8", "surrogateescape") + (b"" if request.method == "HEAD" else body)

@@ -1,0 +1,106 @@
+"""Finds the route of a request like Go's ServeMux: with cleaned paths, and redirects where Consul redirects."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Mapping
+from html import escape
+from http import HTTPStatus
+from urllib.parse import quote, unquote_to_bytes, urlsplit
+
+from msgspec import Struct
+
+from caserver.server.api.call import Body, Reply
+from caserver.server.api.http.incoming import Request
+from caserver.server.api.options import BROKEN_ESCAPE
+from caserver.server.api.route import Route
+from caserver.server.api.routes.table import ROUTES
+from caserver.server.api.serving.responses import text_reply
+
+_NO_ROUTE = "caserver serves only the CA endpoints of Consul's API; `caserver help api` lists them"
+_HTML = "text/html; charset=utf-8"
+_PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)  # needs no decoding or cleaning
+_PATH_SAFE = "/$&+,:;=@~!*'()"
+
+
+class Endpoint(Struct, frozen=True):
+    """One path and the routes of its methods, in the order of the Allow header."""
+
+    path: str
+    methods: Mapping[str, Route]
+
+    @property
+    def allow(self) -> str:
+        """Value of the Allow header."""
+        return ",".join(dict.fromkeys(("OPTIONS", *self.methods)))
+
+
+def _endpoints(*, subtrees: bool) -> dict[str, Endpoint]:
+    paths = dict.fromkeys(route.path for route in ROUTES if bool(route.variable) is subtrees)
+    methods = [(method, route) for route in ROUTES for method in (route.method, *route.aliases)]
+    return {path: Endpoint(path, {method: each for method, each in methods if each.path == path}) for path in paths}
+
+
+EXACT = _endpoints(subtrees=False)
+SUBTREES = dict(sorted(_endpoints(subtrees=True).items(), key=lambda each: -len(each[0])))  # the longest match wins
+
+
+def find(request: Request) -> tuple[Endpoint, str] | Reply:
+    """Return the endpoint and the decoded rest of the path, or the reply to a path without one."""
+    path, query = request.path, request.query
+    if endpoint := EXACT.get(path):
+        return endpoint, ""
+    above, _, name = path.rpartition("/")
+    if (endpoint := SUBTREES.get(above + "/")) and _PLAIN_NAME.fullmatch(name) and path + "/" not in SUBTREES:
+        return endpoint, name
+    return _find_unusual(request.method, path, query)
+
+
+def _find_unusual(method: str, path: str, query: str) -> tuple[Endpoint, str] | Reply:
+    if not path.startswith("/"):
+        path = _path_of_url(path)
+    decoded = unquote_to_bytes(path).decode("utf-8", "surrogateescape")
+    if not path or "\0" in decoded or BROKEN_ESCAPE.search(path):
+        return Reply(status=HTTPStatus.BAD_REQUEST)
+    cleaned = _clean(decoded)
+    if cleaned != decoded:
+        return _redirect(method, cleaned, query) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
+    if decoded in {"/", "/ui"}:
+        return _redirect(method, "ui/", query)  # relative, because a proxy may serve the page below a path
+    if endpoint := EXACT.get(decoded):
+        return endpoint, ""
+    for each in SUBTREES.values():
+        if decoded.startswith(each.path):
+            return each, decoded[len(each.path) :]
+        if decoded + "/" == each.path:
+            return _redirect(method, each.path, query)
+    return text_reply(_NO_ROUTE, HTTPStatus.NOT_FOUND) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
+
+
+def _path_of_url(target: str) -> str:
+    """Return the path of a target in absolute form, or ``*``; empty if it is invalid."""
+    try:
+        return urlsplit(target).path or "/"
+    except ValueError:
+        return ""
+
+
+def _prints(path: str) -> bool:
+    """Whether all characters are printable, as Consul demands. Invalid UTF-8 counts as printable, as in Go."""
+    return unquote_to_bytes(path).decode("utf-8", "replace").isprintable()
+
+
+def _clean(path: str) -> str:
+    """Clean like Go's ``path.Clean`` in ServeMux: single slashes, no dots, the final slash kept."""
+    cleaned = posixpath.normpath("/" + path).replace("//", "/")
+    return cleaned + "/" if path.endswith("/") and cleaned != "/" else cleaned
+
+
+def _redirect(method: str, path: str, query: str) -> Reply:
+    location = quote(path, safe=_PATH_SAFE, errors="surrogateescape") + (f"?{query}" if query else "")
+    headers = {"Location": location}
+    if method not in {"GET", "HEAD"}:
+        return Reply(headers=headers, status=HTTPStatus.MOVED_PERMANENTLY)
+    body = f'<a href="{escape(location)}">Moved Permanently</a>.\n\n'.encode()
+    return Reply(Body(body), headers, content_type=_HTML, status=HTTPStatus.MOVED_PERMANENTLY)

@@ -1,0 +1,254 @@
+"""Describes changes for the audit trail: old and new values, never a secret."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, assert_never
+
+import structlog
+from msgspec import structs, to_builtins
+
+from caserver.common.text.fields import REDACTED, Secret
+from caserver.pki.certificates import der_fingerprint
+from caserver.server.acl.auth_methods import public_part
+from caserver.server.keys.keyring import Keyring
+from caserver.server.state.machine.claims import NO_GRANT, grants_of
+from caserver.server.state.machine.device_keys import keys_in_use
+from caserver.server.state.machine.federation_apply import partner_named
+from caserver.server.state.settings.configuration import secret_purpose
+from caserver.server.state.stored.acl import ACLState, Policy, Token
+from caserver.server.state.stored.commands import (
+    AbortChange,
+    ACLBootstrap,
+    ACLInitialize,
+    BeginChange,
+    BeginReturn,
+    BeginRevocation,
+    Command,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeleteHost,
+    DeletePolicy,
+    DeleteToken,
+    DistrustRoot,
+    EndCleanup,
+    ExpireLeaves,
+    IssueHeldLeaves,
+    IssueLeaves,
+    LoginCommand,
+    PartnerCommand,
+    PruneRoots,
+    RaiseLevel,
+    RaiseSequence,
+    RecordSerials,
+    RefreshPartner,
+    RenewService,
+    RestoreAbort,
+    RestoreChunk,
+    RestoreCommit,
+    SetACLMode,
+    SetAuthMethod,
+    SetBindingRule,
+    SetDenied,
+    SetHost,
+    SetPolicy,
+    SetServiceGrant,
+    SetToken,
+)
+from caserver.server.state.stored.federation import Partner
+from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host
+from caserver.server.state.stored.model import CAState
+
+TEXT_MAX = 2000  # characters of a value
+# Leaves have their own lines. The other commands change no settings.
+ROUTINE = (IssueLeaves, IssueHeldLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
+
+_log = structlog.get_logger("caserver.audit")
+
+
+def described(command: Command, before: CAState, after: CAState | None, keyring: Keyring) -> dict[str, object]:
+    """Return the fields of the line about a command; ``after`` is None if the outcome is unknown."""
+    fields: dict[str, object] = {"operation": type(command).__name__, **_subject(command)}
+    if request_id := getattr(command, "request_id", ""):
+        fields["request_id"] = request_id
+    if after is None:
+        return {**fields, "outcome": "unknown"}
+    try:
+        old, new = _settings(command, before, keyring), _settings(command, after, keyring)
+    except Exception:  # noqa: BLE001 - the change is in force, so its caller must not get an error
+        _log.exception("the audit trail lacks the values of a change", operation=fields["operation"])
+        return fields
+    changed = {
+        name: [_shown(old.get(name)), _shown(new.get(name))]
+        for name in {**old, **new}
+        if old.get(name) != new.get(name)
+    }
+    return {**fields, "changed": changed} if changed else fields
+
+
+def _subject(command: Command) -> dict[str, Any]:
+    if isinstance(command, LoginCommand):
+        return _login_subject(command)
+    if isinstance(command, PartnerCommand | RefreshPartner):
+        return {"partner": command.trust_domain}
+    match command:
+        case (
+            SetToken(token=Token(accessor_id=accessor_id))
+            | ACLBootstrap(token=Token(accessor_id=accessor_id))
+            | DeleteToken(accessor_id=accessor_id)
+        ):
+            return {"token": accessor_id}
+        case SetPolicy(policy=Policy(id=policy_id)) | DeletePolicy(policy_id=policy_id):
+            return {"policy": policy_id}
+        case SetDenied(service=service, denied=denied):
+            return {"service": service, "denied": denied}
+        case SetServiceGrant(service=service) | RenewService(service=service):
+            return {"service": service}
+        case _:
+            return _ca_subject(command)
+
+
+def _ca_subject(command: Command) -> dict[str, Any]:
+    match command:
+        case BeginReturn(readmits=root_ids):
+            return {"readmitted": root_ids}
+        case DistrustRoot(root_id=root_id) | BeginChange(distrusts=root_id) if root_id:
+            return {"distrusted": root_id}
+        case PruneRoots(root_ids=root_ids, request_id=request_id) if request_id:
+            return {"withdrawn": root_ids}
+        case BeginRevocation(stolen=stolen, root_ids=root_ids):
+            return {"revoked": str(stolen), "roots": root_ids}
+        case AbortChange(reason=reason):
+            return {"reason": reason[:TEXT_MAX]}
+        case EndCleanup(root_id=root_id, epoch=epoch):
+            return {"root": root_id, "epoch": str(epoch)}
+        case _:
+            return {}
+
+
+def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str, object]:
+    """Return the part of the state that the command can change."""
+    if isinstance(command, LoginCommand):
+        return _login_settings(command, state.acl)
+    if isinstance(command, PartnerCommand | RefreshPartner):
+        return _partner(partner_named(state, command.trust_domain))
+    match command:
+        case SetToken() | ACLBootstrap() | DeleteToken():
+            return _token(state.acl.tokens.get(_subject(command)["token"]))
+        case SetPolicy() | DeletePolicy():
+            return _policy(state.acl.policies.get(_subject(command)["policy"]))
+        case SetDenied(service=service) | SetServiceGrant(service=service):
+            grant = grants_of(state).services.get(service, NO_GRANT)
+            return {"denied": service in state.denied, "names": _names(grant.claims), "ttl": grant.ttl or None}
+        case RaiseLevel() | SetACLMode():
+            return {"level": state.level, "mode": state.acl.mode and str(state.acl.mode)}
+        case ACLInitialize() | RestoreCommit():
+            counts = {"tokens": len(state.acl.tokens), "policies": len(state.acl.policies)}
+            return {**_authority(state, keyring), **counts, "mode": state.acl.mode and str(state.acl.mode)}
+        case _:
+            return _authority(state, keyring)
+
+
+def _names(claims: tuple[Claim, ...]) -> tuple[str, ...] | None:
+    return tuple(f"{each.service}={each.name}{' (shared)' if each.shared else ''}" for each in claims) or None
+
+
+def _token(token: Token | None) -> Mapping[str, object]:
+    if token is None:
+        return {}
+    return {
+        "description": token.description,
+        "policies": token.policies,
+        "services": tuple(each.service for each in token.service_identities),
+        "expires": token.expires_at,
+        "login": f"{token.auth_method} {token.subject}" if token.auth_method else None,
+    }
+
+
+def _login_subject(command: LoginCommand) -> dict[str, Any]:
+    match command:
+        case SetAuthMethod(method=AuthMethod(name=name)) | DeleteAuthMethod(name=name):
+            return {"auth_method": name}
+        case SetBindingRule(rule=BindingRule(id=rule_id)) | DeleteBindingRule(rule_id=rule_id):
+            return {"binding_rule": rule_id}
+        case SetHost(host=Host(id=host_id), token=Token(accessor_id=accessor_id)):
+            return {"host": host_id, "token": accessor_id}
+        case SetHost(host=Host(id=host_id)) | DeleteHost(host_id=host_id):
+            return {"host": host_id}
+        case _:
+            assert_never(command)
+
+
+def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object]:
+    ((_, subject), *_) = _login_subject(command).items()
+    match command:
+        case SetAuthMethod() | DeleteAuthMethod():
+            method = acl.auth_method(subject)
+            found: object = method and structs.replace(method, config=public_part(method.config))
+        case SetBindingRule() | DeleteBindingRule():
+            found = acl.binding_rules.get(subject)
+        case SetHost() | DeleteHost():
+            host = acl.host(subject)
+            if host is None:
+                return {}
+            optional = {name: value for name in ("name", "uses", "joined_with") if (value := getattr(host, name))}
+            optional["names"] = _names(host.claims or ())
+            return {"services": host.services, "joined": host.expires_at is None, **optional}
+        case _:
+            assert_never(command)
+    return {} if found is None else {name: value for name, value in to_builtins(found).items() if "index" not in name}
+
+
+def _partner(partner: Partner | None) -> Mapping[str, object]:
+    if partner is None:
+        return {}
+    return {
+        "services": partner.services,
+        "profile": partner.endpoint.profile,
+        "urls": partner.endpoint.shown_urls,
+        "endpoint_id": partner.endpoint.spiffe_id or None,
+        "authorities": partner.remote and partner.remote.authorities,
+        "roots": tuple(map(der_fingerprint, partner.bundle.roots)),
+        "jwt_keys": tuple(each.id for each in partner.bundle.jwt_keys),
+    }
+
+
+def _policy(policy: Policy | None) -> Mapping[str, object]:
+    if policy is None:
+        return {}
+    return {
+        "name": policy.name,
+        "description": policy.description,
+        "rules": policy.rules,
+        "datacenters": policy.datacenters,
+    }
+
+
+def _authority(state: CAState, keyring: Keyring) -> Mapping[str, object]:
+    found: dict[str, object] = {"roots": tuple(root.id for root in state.roots)}
+    if state.pending_key:
+        found["csr"] = state.pending_key.csr
+    if (active := state.active_root) is not None:
+        found |= {"active_root": active.id, "signing_key": active.signing_key_id}
+    if state.jwt and state.jwt.settings:
+        found |= {f"jwt_{name}": value for name, value in structs.asdict(state.jwt.settings).items()}
+        found["jwt_keys"] = tuple(each.public.id for each in state.jwt.keys)
+    if labels := tuple(keys_in_use(state)):
+        found["device_keys"] = labels
+    if state.configuration is None:
+        return found
+    stored = state.configuration.stored
+    # The same secret looks different each time it is sealed, so the open values are compared.
+    secrets = {
+        name: Secret(keyring.open(value, purpose=secret_purpose(name)).decode()) for name, value in stored.secrets
+    }
+    return {**found, "provider": stored.provider, **json.loads(stored.given), **secrets}
+
+
+def _shown(value: object) -> object:
+    if isinstance(value, Secret):
+        return REDACTED
+    if isinstance(value, str) and len(value) > TEXT_MAX:
+        return f"{value[:TEXT_MAX]}..."
+    return value

@@ -1,0 +1,77 @@
+"""The latest changes and refusals on this server, in memory: what ``/v1/operator/audit`` shows of the leader.
+
+They are kept without an audit trail, too, until the server stops.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Mapping
+from itertools import islice
+
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.server.acl.permissions import Caller
+from caserver.server.acl.refusals import Refusal
+from caserver.server.operations.cluster import AuditRead, ReadAudit, RecentEvent
+from caserver.server.operations.table import Handlers
+
+KEPT = 100  # changes, and as many refusals: a flood of these must not displace the changes
+SETTINGS_MAX = 3  # names of changed settings in an entry
+_PREPARES = {"BeginChange"}  # a further change with the outcome follows
+_WORD_END = re.compile(r"(?<=[a-z])(?=[A-Z])")
+# Members of a change that its operation implies.
+_IMPLIED = {"roots", "active_root", "signing_key", "tokens", "policies", "level"}
+
+
+class RecentEvents:
+    """The latest changes and refusals."""
+
+    def __init__(self, clock: Clock, *, server: str) -> None:
+        self._clock = clock
+        self._server = server
+        self._changes = deque[RecentEvent](maxlen=KEPT)
+        self._refusals = deque[RecentEvent](maxlen=KEPT)
+        self.handlers: Handlers = {ReadAudit: self._read}
+
+    def add_change(self, who: Mapping[str, str], fields: Mapping[str, object]) -> None:
+        """Add a change with the fields of its line in the audit trail; ``who`` is empty if the server made it."""
+        operation = str(fields["operation"])
+        changed = fields.get("changed")
+        if operation in _PREPARES or _is_login(operation, fields, changed):
+            return
+        details = [str(name) for name in changed if name not in _IMPLIED] if isinstance(changed, Mapping) else []
+        if len(details) > SETTINGS_MAX:
+            details = [f"{len(details)} settings"]
+        if operation == "SetDenied":
+            operation, details = "DenyService" if fields["denied"] else "AllowService", [str(fields["service"])]
+        if operation == "TransferLeadership":
+            details.append(f"to {fields['leader']}")
+        details += [str(fields[name]) for name in ("peer", "peer_address") if fields.get(name)]
+        if fields.get("outcome") == "unknown":
+            details.append("outcome unknown")
+        action = _words(operation) + (f": {', '.join(details)}" if details else "")
+        self._changes.appendleft(self._event(who.get("accessor", ""), who.get("address", ""), action))
+
+    def add_refusal(self, refusal: Refusal, count: int) -> None:
+        """Add a refusal that happened ``count`` times."""
+        address = refusal.address.partition(" ")[2]
+        action = _words(refusal.operation) + (f", {count} times" if count > 1 else "")
+        self._refusals.appendleft(self._event(refusal.accessor, address, action, needs=refusal.needs))
+
+    def _event(self, accessor: str, address: str, action: str, *, needs: str = "") -> RecentEvent:
+        return RecentEvent(epoch_seconds(self._clock), accessor, address, action, needs)
+
+    async def _read(self, _caller: Caller, request: ReadAudit) -> AuditRead:
+        events = sorted((*self._changes, *self._refusals), key=lambda each: -each.at)
+        return AuditRead(self._server, tuple(islice(events, request.limit)))
+
+
+def _is_login(operation: str, fields: Mapping[str, object], changed: object) -> bool:
+    """Return whether a token came or went by a login or logout: services do that all the time."""
+    return (operation == "SetHost" and "token" in fields) or (isinstance(changed, Mapping) and "login" in changed)
+
+
+def _words(operation: str) -> str:
+    """``ActivateRoot`` -> ``Activate root``; the method and path of a request stay."""
+    return operation if " " in operation else _WORD_END.sub(" ", operation).capitalize()

@@ -1,0 +1,212 @@
+"""Hosts that get tokens for their services: a join token once, then proofs with the key of the host.
+
+The leader judges a proof once, before the log entry, which holds the finished token. A proof counts once, because the next one
+must be later. A key may be on several machines, so a join never changes the services or names of a key.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caserver.common.text.fields import format_go_duration
+from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
+from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
+from caserver.pki.jws import NotVerified
+from caserver.server.acl.binding_rules import SERVICE_NAME
+from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.access.acl_writes import ACLWrites
+from caserver.server.authority.access.limits import SIZE_NEAR, surplus
+from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.grants.claims import with_claims
+from caserver.server.operations.acl import TokenWritten
+from caserver.server.operations.ca import Removed
+from caserver.server.operations.grants import Names
+from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
+from caserver.server.operations.request import Answer
+from caserver.server.operations.table import Handlers
+from caserver.server.state.log import Log, submit
+from caserver.server.state.machine.join_groups import member_of
+from caserver.server.state.machine.removals import key_conflict
+from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
+from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
+from caserver.server.state.stored.level_numbers import NAMES_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, with_contact
+from caserver.server.state.views.hosts import check_name, find_host
+
+TOKEN_LIFETIME = 3600  # seconds
+SERVICES_MAX = 100  # of one host
+USES_MAX = 10_000  # of one join token
+_GROUP_EXPIRES_MAX = 90 * 86400  # seconds; of a join token for several hosts, which stays in a launch template
+_NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
+
+
+class Hosts:
+    """Creates join tokens, and tokens for hosts, on the leader."""
+
+    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, guard: ClockGuard) -> None:
+        self._log = log
+        self._gate = gate
+        self._hasher = hasher
+        self._writes = writes
+        self._guard = guard
+        self._told: set[bytes] = set()  # join tokens whose sender was told that it needs a new key
+        self.handlers: Handlers = {
+            CreateJoinToken: partial(writes.manage, self._create_join_token),
+            Join: self._join,
+            UpdateHost: partial(writes.manage, self._update),
+            RemoveHost: partial(writes.manage, self._remove),
+        }
+
+    def _create_join_token(self, state: CAState, caller: Caller, request: CreateJoinToken) -> ACLCommand:
+        now = self._writes.now
+        _check_services(request.services)
+        check_description(request.description)
+        if request.name is not UNSET:
+            check_name(state.acl, request.name, request.host_id)
+        uses = 1 if request.uses is UNSET else request.uses
+        if not 1 <= uses <= USES_MAX:
+            raise InvalidRequest(f"Uses: {uses} is not valid; a join token admits 1 to {USES_MAX} hosts")
+        longest = EXPIRES_MAX if uses == 1 else _GROUP_EXPIRES_MAX
+        if not EXPIRES_MIN <= request.lifetime <= longest:
+            least, most = (format_go_duration(float(each)) for each in (EXPIRES_MIN, longest))
+            raise InvalidRequest(f"TTL: a join token is valid for {least} to {most}")
+        host = Host(
+            id=request.host_id,
+            description=request.description,
+            services=tuple(dict.fromkeys(request.services)),
+            credential=self._hasher.hash(state, request.secret),
+            created_at=now,
+            expires_at=now + request.lifetime,
+            name=request.name,
+            uses=UNSET if uses == 1 else uses,
+        )
+        host = self._with_names(state, host, request.names) if request.names else host
+        return SetHost(caller.request_id, now, host, b"", 0)
+
+    def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
+        host = known = find_host(state.acl, request.host)
+        if request.services is not None:
+            _check_services(request.services)
+            host = replace(host, services=tuple(dict.fromkeys(request.services)))
+        if request.name is not None and request.name != known.name:
+            check_name(state.acl, request.name, host.id)
+            host = replace(host, name=request.name)
+        if request.description is not None:
+            check_description(request.description)
+            host = replace(host, description=request.description)
+        host = self._with_names(state, host, request.names)
+        return SetHost(caller.request_id, self._writes.now, host, known.credential, known.modify_index)
+
+    def _with_names(self, state: CAState, host: Host, names: Names) -> Host:
+        if names.is_given:
+            self._guard.require()  # the clock decides whether a former owner still has a name
+        return with_claims(state, host, names, self._writes.now)
+
+    async def _join(self, caller: Caller, request: Join) -> Answer:
+        answer = await self._writes.manage(self._token_of_proof, caller, request)
+        if isinstance(answer, TokenWritten) and (oldest := surplus(self._log.state.acl, answer.token.subject)):
+            command = DeleteToken(f"{caller.request_id} surplus", self._writes.now, oldest.accessor_id)
+            with suppress(Unavailable):  # the host needs its answer, and the token expires anyway
+                await submit(self._log, command)
+        return answer
+
+    def _token_of_proof(self, state: CAState, caller: Caller, request: Join) -> ACLCommand:
+        now = self._writes.now
+        try:
+            credential, proved_at, machine = checked_proof(request.proof.reveal(), now)
+            former = self._former(state, caller, request, credential, proved_at)
+        except NotVerified as exc:
+            refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
+            raise (PermissionDenied(f"{refusal.detail}: {exc}") if isinstance(exc, Untimely) else refusal) from None
+        host = former if former.uses is UNSET else member_of(former, credential, now)
+        host = replace(host, credential=credential, expires_at=None, proved_at=proved_at)
+        if state.level >= NAMES_LEVEL:
+            host = _with_machine(state, host, _address(caller), machine, is_join=former.expires_at is not None)
+        token = Token(
+            accessor_id=request.accessor_id,
+            secret_hash=self._hasher.hash(state, request.secret),
+            description="token of a host",
+            policies=(),
+            service_identities=tuple(map(ServiceIdentity, former.services)),
+            local=True,
+            created_at=now,
+            expires_at=now + TOKEN_LIFETIME,
+            auth_method=HOST_METHOD,
+            subject=host.id,
+        )
+        return SetHost(caller.request_id, now, host, former.credential, former.modify_index, token)
+
+    def _former(self, state: CAState, caller: Caller, request: Join, credential: bytes, proved_at: int) -> Host:
+        """Return the host as it was before the proof; NotVerified if it may not have a token.
+
+        A host that joined with this join token before comes back with its key, for example because an answer was lost.
+        """
+        hosts, join_token, now = state.acl.hosts, request.join_token, self._writes.now
+        known = hosts.get(credential)
+        waiting = None if join_token is None else hosts.get(self._hasher.hash(state, join_token))
+        if known is not None and waiting is not None and known.joined_with == waiting.id:
+            waiting = None  # an agent sends its join token with each login
+        if waiting is not None and waiting.expires_at is not None and waiting.expires_at > now:
+            if not (conflict := key_conflict(state, credential, waiting)):
+                return waiting
+            refused_login(self._gate, caller, needs="a host", reason=f"{conflict}; {_NEW_KEY}")
+            # Only once: agents of former releases send their join token with each login, and must keep their services.
+            if known is None or waiting.credential not in self._told:
+                self._told = {each for each in self._told if each in hosts} | {waiting.credential}
+                raise PermissionDenied(f"{DENIED}: {conflict}; {_NEW_KEY}")
+        if known is None:
+            raise NotVerified("the host is unknown, and its join token is missing, used or expired")
+        if proved_at <= (used := _used_until(state.acl, known, now)):
+            raise Untimely("the host has sent a later proof before", max(now, used + 1))
+        return known
+
+    def _remove(self, state: CAState, caller: Caller, request: RemoveHost) -> ACLCommand | Removed:
+        if state.acl.host(request.host_id) is None:
+            return Removed(state.index)
+        return DeleteHost(caller.request_id, self._writes.now, request.host_id)
+
+
+def _with_machine(state: CAState, host: Host, address: str, machine: dict[str, str], *, is_join: bool) -> Host:
+    """Return the host with the contact of its latest proof."""
+    at = host.proved_at
+    contact = Contact(address, machine["label"], machine["release"], machine["disk"], machine["boot"], at, at)
+    with suppress(ValueError):  # not hexadecimal
+        former = state.acl.hosts.get(bytes.fromhex(machine["former"])) if is_join else None
+        if former is not None and has_joined_again(former, contact):
+            host = replace(host, follows=(former.credential, former.proved_at))
+    remember = max([TOKEN_LIFETIME, *(root.leaf_ttl_max for root in state.roots)])
+    most = CONTACTS_MAX if state.acl.lookup.size < SIZE_NEAR else 1
+    return replace(host, contacts=with_contact(host, contact, remember=remember, most=most))
+
+
+def _address(caller: Caller) -> str:
+    """Return the address of a caller without its port."""
+    remote = caller.source.partition(" ")[2]
+    return (remote.rpartition(":")[0] or remote).removeprefix("::ffff:")
+
+
+def _used_until(acl: ACLState, host: Host, now: int) -> int:
+    """Return the time up to which a proof of the host may be a replay.
+
+    A stored proof from the future does not count. It has replaced the times of earlier proofs, but their tokens tell them.
+    """
+    if host.proved_at <= now + SKEW_MAX:
+        return host.proved_at
+    tokens = acl.tokens_in(acl.group(HOST_METHOD, host.id))
+    return max((each.created_at + SKEW_MAX for each in tokens if each.created_at <= now), default=0)
+
+
+def _check_services(services: tuple[str, ...]) -> None:
+    if not 1 <= len(services) <= SERVICES_MAX:
+        raise InvalidRequest(f"Services: name 1 to {SERVICES_MAX} services")
+    for each in services:
+        if not SERVICE_NAME.fullmatch(each):
+            raise InvalidRequest(f"Services: \"{each}\" is not valid; use lower-case letters, digits, '-' and '_'")

@@ -1,0 +1,231 @@
+"""Logins without a stored secret: auth methods say which JWTs count, binding rules which services they stand for.
+
+The leader judges a JWT once, before the log entry. The entry holds the finished token. All refusals look the same to the caller;
+the log and the audit trail of the server have the reason.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from functools import partial
+
+import structlog
+from msgspec.structs import replace
+
+from caserver.common.text.fields import format_go_duration
+from caserver.errors import InvalidRequest, NotFound, PermissionDenied
+from caserver.pki.jws import ALGORITHMS, NotVerified, key_id, verified
+from caserver.server.acl.auth_methods import (
+    JWT,
+    ONLY_JWT,
+    check_claims,
+    check_config,
+    public_part,
+    static_keys,
+    values_of,
+)
+from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, services_of, tests_presence
+from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher, refused_login
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.access.acl_writes import ACLWrites
+from caserver.server.authority.access.key_sets import LOGINS_LEVEL, KeySets
+from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.server.operations.ca import Removed
+from caserver.server.operations.login import (
+    CreateBindingRule,
+    LogIn,
+    LogOut,
+    PutAuthMethod,
+    RemoveAuthMethod,
+    RemoveBindingRule,
+    UpdateBindingRule,
+)
+from caserver.server.operations.request import Answer
+from caserver.server.operations.table import Handlers
+from caserver.server.state.log import Log
+from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
+from caserver.server.state.stored.commands import (
+    ACLCommand,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeleteToken,
+    SetAuthMethod,
+    SetBindingRule,
+    SetToken,
+)
+from caserver.server.state.stored.login import AuthMethod, BindingRule
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.levels import require_level
+
+SUBJECT_MAX = 256  # characters that are stored
+_LOCAL, _GLOBAL = "local", "global"
+_METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
+
+_log = structlog.get_logger("caserver.authority.logins")
+
+
+class Logins:
+    """Manages auth methods and binding rules, and creates tokens at logins, on the leader."""
+
+    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, key_sets: KeySets) -> None:
+        self._log = log
+        self._gate = gate
+        self._hasher = hasher
+        self._writes = writes
+        self._key_sets = key_sets
+        self.handlers: Handlers = {
+            PutAuthMethod: partial(writes.manage, self._put_method),
+            RemoveAuthMethod: partial(writes.manage, self._remove_method),
+            CreateBindingRule: partial(writes.manage, self._create_rule),
+            UpdateBindingRule: partial(writes.manage, self._update_rule),
+            RemoveBindingRule: partial(writes.manage, self._remove_rule),
+            LogIn: self._log_in,
+            LogOut: partial(writes.manage, self._log_out),
+        }
+
+    # -- auth methods
+
+    def _put_method(self, state: CAState, caller: Caller, request: PutAuthMethod) -> ACLCommand:
+        method, known = request.method, state.acl.auth_method(request.method.name)
+        if not method.name:
+            raise InvalidRequest("Invalid Auth Method: no Name is set")
+        if not _METHOD_NAME.fullmatch(method.name):
+            raise InvalidRequest(
+                "Invalid Auth Method: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
+            )
+        _check_type(request.kind, known)
+        check_description(method.description)
+        _check_token_settings(method)
+        public = public_part(method.config)
+        check_config(replace(public, jwks=method.config.jwks))  # a set with a whole private key is the wrong file
+        method = replace(method, config=public)
+        if not public.bound_issuer:
+            require_level(state, self._log.leadership, LOGINS_LEVEL, "an auth method without BoundIssuer")
+        for rule in state.acl.rules_of(method.name):
+            try:
+                check_rule(rule, method.config)
+            except InvalidRequest as exc:
+                raise InvalidRequest(f"binding rule {rule.id} would not work any more; change it first: {exc}") from exc
+        return SetAuthMethod(caller.request_id, self._writes.now, method, 0 if known is None else known.modify_index)
+
+    def _remove_method(self, state: CAState, caller: Caller, request: RemoveAuthMethod) -> ACLCommand | Removed:
+        if state.acl.auth_method(request.name) is None:
+            return Removed(state.index)
+        return DeleteAuthMethod(caller.request_id, self._writes.now, request.name)
+
+    # -- binding rules
+
+    def _create_rule(self, state: CAState, caller: Caller, request: CreateBindingRule) -> ACLCommand:
+        if not request.rule.auth_method:
+            raise InvalidRequest("Invalid Binding Rule: no AuthMethod is set")
+        return self._set_rule(state, caller, request.rule, 0)
+
+    def _update_rule(self, state: CAState, caller: Caller, request: UpdateBindingRule) -> ACLCommand:
+        rule, known = request.rule, state.acl.binding_rules.get(request.rule.id)
+        if known is None:
+            raise NotFound(f"cannot find binding rule {rule.id}")
+        if rule.auth_method.lower() not in {"", known.auth_method.lower()}:
+            raise InvalidRequest("the AuthMethod field of an Binding Rule is immutable")
+        return self._set_rule(state, caller, replace(rule, auth_method=known.auth_method), known.modify_index)
+
+    def _set_rule(self, state: CAState, caller: Caller, rule: BindingRule, expect: int) -> ACLCommand:
+        method = state.acl.auth_method(rule.auth_method)
+        if method is None:
+            raise InvalidRequest(f'cannot find auth method with name "{rule.auth_method}"')
+        check_description(rule.description)
+        check_rule(rule, method.config)
+        if tests_presence(rule):
+            require_level(state, self._log.leadership, LOGINS_LEVEL, "a selector with `in value` or `in list`")
+        if has_ambiguous_name(rule):
+            _log.warning("JWTs with different claims can get the same service", rule=rule.id, bind_name=rule.bind_name)
+        return SetBindingRule(caller.request_id, self._writes.now, rule, expect)
+
+    def _remove_rule(self, state: CAState, caller: Caller, request: RemoveBindingRule) -> ACLCommand | Removed:
+        if request.rule_id not in state.acl.binding_rules:
+            return Removed(state.index)
+        return DeleteBindingRule(caller.request_id, self._writes.now, request.rule_id)
+
+    # -- login and logout
+
+    async def _log_in(self, caller: Caller, request: LogIn) -> Answer:
+        method = self._log.state.acl.auth_method(request.auth_method)
+        if method is not None and method.config.jwks_url:
+            with suppress(NotVerified):  # refused below
+                await self._key_sets.look_for(method.config, key_id(_jwt(request)))
+        return await self._writes.manage(self._token_of_jwt, caller, request)
+
+    def _token_of_jwt(self, state: CAState, caller: Caller, request: LogIn) -> ACLCommand:
+        now, description = self._writes.now, "token created via login"
+        if request.meta:
+            description += f": {json.dumps(request.meta, sort_keys=True, separators=(',', ':'), ensure_ascii=False)}"
+        check_description(description)
+        try:
+            method, subject, services = self._judged(state.acl, request, now)
+        except NotVerified as exc:
+            raise refused_login(
+                self._gate, caller, needs=request.auth_method, reason=f"the JWT was refused: {exc}"
+            ) from None
+        token = Token(
+            accessor_id=request.accessor_id,
+            secret_hash=self._hasher.hash(state, request.secret),
+            description=description,
+            policies=(),
+            service_identities=tuple(map(ServiceIdentity, services)),
+            local=method.locality != _GLOBAL,
+            created_at=now,
+            expires_at=now + method.token_lifetime,
+            auth_method=method.name,
+            subject=subject,
+        )
+        return SetToken(caller.request_id, now, token, 0)
+
+    def _judged(self, acl: ACLState, request: LogIn, now: int) -> tuple[AuthMethod, str, tuple[str, ...]]:
+        """Return the auth method, subject and services of a JWT; NotVerified if it gets no token."""
+        method = acl.auth_method(request.auth_method)
+        if method is None:
+            raise NotVerified("there is no such auth method")
+        config = method.config
+        keys = self._key_sets.keys(config) if config.jwks_url else static_keys(config)
+        try:
+            claims = verified(_jwt(request), keys, allowed=config.jwt_supported_algs or ALGORITHMS)
+        except NotVerified as exc:
+            if fault := self._key_sets.fault(config):
+                raise NotVerified(f"{exc}; the keys of JWKSURL were not fetched: {fault}") from exc
+            raise
+        check_claims(claims, config, now)
+        services = services_of(acl.rules_of(method.name), values_of(claims, config))
+        if not services:
+            raise NotVerified("no binding rule matches")
+        return method, str(claims.get("sub", ""))[:SUBJECT_MAX], services
+
+    def _log_out(self, _state: CAState, caller: Caller, _request: LogOut) -> ACLCommand:
+        token = None if caller.token is None else self._gate.token(caller)
+        if token is None:
+            raise PermissionDenied(UNKNOWN_TOKEN)
+        if not token.auth_method:
+            raise PermissionDenied(DENIED)
+        return DeleteToken(caller.request_id, self._writes.now, token.accessor_id)
+
+
+def _jwt(request: LogIn) -> str:
+    return request.bearer.reveal().strip()
+
+
+def _check_type(given: str, known: AuthMethod | None) -> None:
+    if given == JWT or (not given and known is not None):
+        return
+    if known is not None:
+        raise InvalidRequest("the Type field of an Auth Method is immutable")
+    raise InvalidRequest(ONLY_JWT)
+
+
+def _check_token_settings(method: AuthMethod) -> None:
+    if method.locality not in {"", _LOCAL, _GLOBAL}:
+        raise InvalidRequest("Invalid Auth Method: TokenLocality should be one of 'local' or 'global'")
+    given, least, most = (format_go_duration(float(each)) for each in (method.token_lifetime, EXPIRES_MIN, EXPIRES_MAX))
+    if method.token_lifetime < EXPIRES_MIN:
+        raise InvalidRequest(f"MaxTokenTTL {given} cannot be less than {least}")
+    if method.token_lifetime > EXPIRES_MAX:
+        raise InvalidRequest(f"MaxTokenTTL {given} cannot be more than {most}")

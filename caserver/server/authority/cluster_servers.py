@@ -1,0 +1,199 @@
+"""Operations on the servers of the cluster: read their health, add and remove them, and transfer leadership."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+import structlog
+from msgspec.structs import replace
+
+from caserver.common.environment import Clock
+from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.clock_guard import LIMIT
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.operations.ca import Expiry, ForecastRead, ReadCertificates
+from caserver.server.operations.cluster import (
+    AddPeer,
+    LeadershipMoved,
+    PeersChanged,
+    ReadServers,
+    RemovePeer,
+    ServersRead,
+    ServerStatus,
+    TransferLeadership,
+)
+from caserver.server.operations.table import Handlers
+from caserver.server.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
+from caserver.server.raft.status import PeerStatus, RaftStatus
+from caserver.server.state.log import Log, Raft
+
+TRAILING_MAX = 250  # log entries that a healthy server may lack (Consul: MaxTrailingLogs)
+UNHEARD = -1.0  # last_contact of a server that has not answered since this server started
+
+_log = structlog.get_logger("caserver.authority.cluster_servers")
+
+
+class ClusterServers:
+    """Handles the operations on the servers."""
+
+    def __init__(
+        self,
+        log: Log,
+        *,
+        raft: Raft,
+        clock: Clock,
+        problems: Callable[[], tuple[tuple[str, str], ...]],
+        certificates: Callable[[], Sequence[Expiry]],
+        record: Callable[[Mapping[str, object]], None] = lambda _: None,
+    ) -> None:
+        """``problems`` returns code and reason of everything that degrades the CA here.
+
+        ``certificates`` returns the expiry of this server's HTTPS certificate. ``record`` writes to the audit trail.
+        """
+        self._log = log
+        self._raft = raft
+        self._clock = clock
+        self._problems = problems
+        self._certificates = certificates
+        self._record = record
+        self.handlers: Handlers = {
+            ReadServers: self._read,
+            ReadCertificates: self._read_certificates,
+            TransferLeadership: self._transfer,
+            AddPeer: self._add,
+            RemovePeer: self._remove,
+        }
+
+    async def _read(self, _caller: Caller, request: ReadServers) -> ServersRead:
+        if request.consistent:
+            await self._log.barrier()
+        status = await self._raft.status()
+        if not status.leadership.is_leader:
+            raise NotLeader("this server is not the leader")
+        problems = (*self._problems(), *_wrong_clocks(status))
+        found = replace(servers(status, now=self._clock.now().timestamp()), problems=problems)
+        return found if self._log.state.level >= AddPeer.operation.level else ServersRead(found.servers, found.problems)
+
+    async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
+        return ForecastRead(tuple(self._certificates()))
+
+    async def _add(self, _caller: Caller, request: AddPeer) -> PeersChanged:
+        leadership, address = self._log.leadership, ServerAddress(request.host, request.port)
+        for name, each in leadership.addresses.items():
+            if name != request.name and name in leadership.servers and str(each).lower() == str(address).lower():
+                raise Conflict(f"{name} has the address {address}: give another one, or first remove {name}")
+        answer = await self._change("AddPeer", AddServer(request.name, address), str(address))
+        if answer.verdict is Verdict.WAITING:
+            return PeersChanged(tuple(self._log.leadership.servers), answer.reason)
+        return PeersChanged(tuple(sorted({*self._log.leadership.servers, answer.name})))
+
+    async def _remove(self, _caller: Caller, request: RemovePeer) -> PeersChanged:
+        address = request.address or str(self._log.leadership.addresses.get(request.name, ""))
+        answer = await self._change("RemovePeer", RemoveServer(request.name, request.address), address)
+        if answer.verdict is Verdict.WAITING:
+            raise CommitFailed(f"not committed: {answer.reason}")
+        if answer.verdict is Verdict.UNKNOWN_SERVER:
+            raise NotFound("was not found in the Raft configuration")  # the text of Consul, after the subject
+        return PeersChanged(tuple(each for each in self._log.leadership.servers if each != answer.name))
+
+    async def _change(self, operation: str, change: AddServer | RemoveServer, address: str) -> ChangeAnswer:
+        """Make one attempt, and record it if it has changed the list or may have."""
+        fields = {"operation": operation, "peer": change.name, "peer_address": address}
+        outcome = await self._raft.change_servers(change)
+        if isinstance(outcome, NotCommitted):
+            raise CommitFailed(f"not committed: {outcome.reason}")
+        if isinstance(outcome, OutcomeUnknown):
+            self._record({**fields, "outcome": "unknown"})
+            raise CommitUnknown(f"{outcome.reason}; it is safe to repeat the request")
+        if outcome.verdict in {Verdict.REFUSED, Verdict.NO_MAJORITY}:
+            raise Conflict(outcome.reason)
+        if outcome.verdict is Verdict.CHANGED:
+            self._record({**fields, "peer": outcome.name})
+        return outcome
+
+    async def _transfer(self, caller: Caller, request: TransferLeadership) -> LeadershipMoved:
+        leadership = self._log.leadership
+        if leadership.node == request.to or (request.to is None and leadership.node != request.away_from):
+            return LeadershipMoved(leadership.node)
+        if not leadership.peers:
+            raise InvalidRequest("there is no other server that could lead")
+        if request.to is not None and request.to not in leadership.peers:
+            names = ", ".join(sorted({leadership.node, *leadership.peers}))
+            raise InvalidRequest(f'id "{request.to[:64]}" is not a server of this cluster; the servers are {names}')
+        _log.info("leadership transfer", to=request.to, source=caller.source)
+        await self._raft.transfer_leadership(request.to)
+        after = self._log.leadership
+        if after.is_leader or after.leader is None:
+            raise Unavailable(
+                f"leadership was not transferred: {request.to or 'the next server'} could not take it; "
+                "see /v1/operator/autopilot/health"
+            )
+        if request.to not in (None, after.leader):  # another server won an election in the meantime
+            raise Unavailable(
+                f"{after.leader} is the leader now, not {request.to}; to transfer it to {request.to}, try again"
+            )
+        return LeadershipMoved(after.leader)
+
+
+def servers(status: RaftStatus, *, now: float) -> ServersRead:
+    """Return the listed servers, by name, as the server of ``status`` sees them; only a leader sees them all correctly.
+
+    ``now`` is epoch seconds.
+    """
+    leadership = status.leadership
+    own = ServerStatus(
+        name=leadership.node,
+        leader=leadership.is_leader,
+        voter=leadership.is_voter,
+        healthy=leadership.is_leader or leadership.leader is not None,
+        connected=True,
+        last_contact=0.0,
+        last_index=status.last_index,
+        last_term=status.last_term,
+        stable_since=int(now - status.running_for),
+        release=status.release,
+    )
+    found = [_server(status, name, peer, now) for name, peer in status.peers.items() if peer.listed]
+    listed = sorted([*found, own] if leadership.is_listed else found, key=lambda each: each.name)
+    addresses = {name: str(address) for name, address in leadership.addresses.items()}
+    return ServersRead(tuple(listed), addresses=addresses, list_index=leadership.list_index)
+
+
+def are_healthy(found: ServersRead) -> bool:
+    """Return whether every server is healthy and a voter."""
+    return bool(found.servers) and all(each.healthy and each.voter for each in found.servers)
+
+
+def failure_tolerance(found: ServersRead) -> int:
+    """Return the number of healthy voters that may fail before the quorum is lost."""
+    voters = sum(each.healthy and each.voter for each in found.servers)
+    return max(0, voters - (len(found.servers) // 2 + 1))
+
+
+def _wrong_clocks(status: RaftStatus) -> list[tuple[str, str]]:
+    """Report the followers whose clocks differ from that of the leader, unless the leader doubts its own."""
+    if abs(status.leadership.clock_offset) > LIMIT:
+        return []
+    return [
+        ("ClockSkew", f"the wall clock of the follower {name} differs by {peer.clock_ahead:+.0f} s")
+        for name, peer in sorted(status.peers.items())
+        if peer.listed and peer.connected and abs(peer.clock_ahead) > LIMIT
+    ]
+
+
+def _server(status: RaftStatus, name: str, peer: PeerStatus, now: float) -> ServerStatus:
+    in_contact = peer.last_contact is not None and peer.last_contact <= status.contact_max
+    keeps_up = not status.leadership.is_leader or peer.last_index >= status.last_index - TRAILING_MAX
+    return ServerStatus(
+        name=name,
+        leader=status.leadership.leader == name,
+        voter=peer.voter,
+        healthy=peer.connected and in_contact and keeps_up,
+        connected=peer.connected,
+        last_contact=UNHEARD if peer.last_contact is None else peer.last_contact,
+        last_index=peer.last_index,
+        last_term=peer.last_term,
+        stable_since=int(now - peer.steady_for),
+        release=peer.release,
+    )

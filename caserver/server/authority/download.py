@@ -1,0 +1,145 @@
+"""Downloads public keys, of an auth method or a partner, through redirects and the proxy of the environment.
+
+A redirect never leads from https to http, and only a verified server can send one.
+A proxy only carries TLS, so it cannot change the keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import ssl
+from collections.abc import Mapping
+from contextlib import suppress
+from http import HTTPStatus
+from ipaddress import ip_address, ip_network
+from typing import TYPE_CHECKING
+from urllib.parse import urljoin, urlsplit
+
+from caserver.pki import tls
+from caserver.server.acl.auth_methods import is_safe_url
+from caserver.server.config.addresses import is_loopback
+
+if TYPE_CHECKING:
+    import aiohttp
+
+TIMEOUT = 5.0  # seconds of a fetch, from the first connection to the last byte
+SET_MAX = 256 * 1024  # bytes
+REDIRECTS_MAX = 10  # as in Go
+_UNREACHABLE = {errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH}
+_REDIRECTS = {301, 302, 303, 307, 308}
+_AT_LOWER_LEVEL = "redirects need cluster level 3; run `caserver operator upgrade finish`, or set JWKSURL to the target"
+
+
+class NotVerified(ValueError):
+    """The certificate of the server is not accepted."""
+
+
+async def fetch(
+    url: str,
+    ca_pem: str,
+    *,
+    direct: bool = False,
+    timeout: float = TIMEOUT,  # noqa: ASYNC109 - it has a default
+    environ: Mapping[str, str] = os.environ,
+) -> bytes:
+    """Return the key set behind a `JWKSURL`; otherwise like ``download``."""
+    context = tls.backend_context(ca_pems=[ca_pem] if ca_pem else [])
+    return await download(url, context, setting="JWKSURL", direct=direct, timeout=timeout, environ=environ)
+
+
+async def download(
+    url: str,
+    context: ssl.SSLContext,
+    *,
+    setting: str,
+    direct: bool = False,
+    timeout: float = TIMEOUT,  # noqa: ASYNC109 - it has a default
+    environ: Mapping[str, str] = os.environ,
+) -> bytes:
+    """Return the answer to a GET request; OSError or ValueError if there is none.
+
+    ``setting`` names the URL in messages. ``direct``: no redirect, no proxy.
+    """
+    import aiohttp  # noqa: PLC0415 - loads slowly, and most servers have no such URL
+
+    session = aiohttp.ClientSession(  # without trust_env, which would also send the passwords in .netrc
+        connector=aiohttp.TCPConnector(ssl=context), headers={"Accept-Encoding": "identity"}, auto_decompress=False
+    )
+    redirects = () if context.verify_mode == ssl.CERT_NONE else _REDIRECTS
+    async with session, asyncio.timeout(timeout):
+        for _ in range(REDIRECTS_MAX + 1):
+            proxy = None if direct else proxy_for(url, environ)
+            try:
+                async with session.get(url, allow_redirects=False, proxy=proxy) as response:
+                    if response.status not in redirects or "Location" not in response.headers:
+                        return await _body(response)
+            except aiohttp.ClientHttpProxyError as exc:  # its text has the password of the proxy
+                raise ValueError(f"HTTPS_PROXY answers with status {exc.status}; correct it, or set NO_PROXY") from None
+            except aiohttp.ClientConnectorCertificateError as exc:
+                cause, way = exc.certificate_error, "through HTTPS_PROXY: " if proxy else ""
+                reason = getattr(cause, "verify_message", None) or cause.args[0]
+                raise NotVerified(f"{way}certificate verify failed: {reason}") from None
+            except aiohttp.ClientResponseError:  # its text has the URL, whose query may be secret
+                raise ValueError("the answer is not valid HTTP") from None
+            except aiohttp.ClientError as exc:
+                raise ValueError(_problem(exc, proxy)) from None
+            if direct:
+                raise ValueError(f"the answer has status {response.status}, and {_AT_LOWER_LEVEL}")
+            url = redirected(url, response.headers["Location"], setting)
+    raise ValueError(f"there are more than {REDIRECTS_MAX} redirects; set {setting} to the address of the keys")
+
+
+async def _body(response: aiohttp.ClientResponse) -> bytes:
+    if response.status != HTTPStatus.OK:
+        raise ValueError(f"the answer has status {response.status}")
+    body = b""
+    async for piece in response.content.iter_any():
+        body += piece
+        if len(body) > SET_MAX:
+            raise ValueError(f"the answer has more than {SET_MAX >> 10} KiB")
+    return body
+
+
+def _problem(error: Exception, proxy: str | None) -> str:
+    """Describe an error. Through a proxy, only those of sockets and TLS are known to quote no password."""
+    if proxy is None and isinstance(error, OSError) and error.errno in _UNREACHABLE:
+        return f"cannot connect: {os.strerror(error.errno)}"
+    if proxy is None:
+        return str(error) or type(error).__name__
+    return f"through HTTPS_PROXY: {error if isinstance(error, OSError) else type(error).__name__}"
+
+
+def redirected(url: str, location: str, setting: str = "JWKSURL") -> str:
+    """Return the target of a redirect from ``url``; ValueError if it is less safe."""
+    with suppress(ValueError):
+        target = urljoin(url, location)
+        if is_safe_url(target) and urlsplit(target).scheme in {"https", urlsplit(url).scheme}:
+            return target
+    raise ValueError(f"a redirect leads to an address without https, or with a user; set {setting} to a safe one")
+
+
+def proxy_for(url: str, environ: Mapping[str, str]) -> str | None:
+    """Return the proxy for a URL by `HTTPS_PROXY` and `NO_PROXY`, as in Go; ValueError if it is not usable."""
+    proxy, skipped = (environ.get(name) or environ.get(name.lower(), "") for name in ("HTTPS_PROXY", "NO_PROXY"))
+    parts = urlsplit(url)
+    host, port = parts.hostname or "", parts.port or 443
+    if not proxy or is_loopback(host) or any(_covers(each.strip(), host, port) for each in skipped.lower().split(",")):
+        return None
+    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    with suppress(ValueError):
+        parts = urlsplit(proxy)
+        if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
+            return proxy
+    raise ValueError("HTTPS_PROXY is not the address of an HTTP proxy; write http://HOST:PORT")
+
+
+def _covers(entry: str, host: str, port: int) -> bool:
+    """Return whether an entry of `NO_PROXY` names a host. The standard library knows neither networks nor `*.`."""
+    name = entry.removesuffix(f":{port}").strip("[]")
+    with suppress(ValueError):
+        return ip_address(host) in ip_network(name, strict=False)
+    if name.startswith((".", "*.")):
+        return host.endswith(name.removeprefix("*"))
+    return name == "*" or (bool(name) and f".{host}".endswith(f".{name}"))

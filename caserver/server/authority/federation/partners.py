@@ -1,0 +1,178 @@
+"""Adds, changes and removes partners, on the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import structlog
+from msgspec.structs import replace
+
+from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.text.quoting import first_few, printable
+from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
+from caserver.pki.certificates import load_certificate, named_domains, public_key_der
+from caserver.pki.keys import encode_pem
+from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
+from caserver.pki.spiffe_bundle import read_file
+from caserver.server.acl.gate import Gate, admit
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, check_endpoint, stored
+from caserver.server.authority.federation.refresh import expires_at
+from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
+from caserver.server.operations.table import Handlers
+from caserver.server.state.log import Log, commit_once
+from caserver.server.state.machine.federation_apply import partner_named, partners_of
+from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
+from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
+from caserver.server.state.stored.model import CAState
+
+_AFTER_REMOVAL = (
+    "open connections stay open, so restart the services that the partner may have called",
+    "take federated/{}.pem out of the configuration of programs: it trusts nobody now, and is gone after a reboot",
+)
+
+_log = structlog.get_logger("caserver.authority.federation")
+
+
+class Partners:
+    """Executes the requests of operators. A retry has no second effect."""
+
+    def __init__(
+        self, log: Log, *, gate: Gate, guard: ClockGuard, download: Download, clock: Clock, entropy: Entropy
+    ) -> None:
+        self._log, self._gate, self._download, self._clock, self._entropy = log, gate, download, clock, entropy
+        self._guard = guard  # hosts order additions and removals by their times
+        self.handlers: Handlers = {Federate: self._add, ChangePartner: self._change}
+
+    async def _add(self, caller: Caller, request: Federate) -> PartnerChanged:
+        await self._log.barrier()
+        state = self._log.state
+        if (done := state.requests.get(caller.request_id)) is not None:
+            return PartnerChanged(done.index)
+        present = _replaced(state, request)
+        partner = await self._fetched(_wanted(request, present), state)
+        admit(self._gate, caller, request.operation.permission, operation="Federate")  # again, after the wait
+        self._guard.require()
+        now = epoch_seconds(self._clock)
+        command = AddPartner(caller.request_id, now, _added_at(present), partner, request.services is None)
+        index = await self._commit(caller, command, "added")
+        return PartnerChanged(index, tuple(_warnings(state, partner, now)))
+
+    async def _fetched(self, partner: Partner, state: CAState) -> Partner:
+        """Prove that the endpoint works. A first bundle only verifies it, so its sequence number does not count."""
+        if not partner.endpoint.urls:
+            return partner
+        fetcher = Fetcher(self._download, clock=self._clock, entropy=self._entropy)
+        try:
+            taken = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state)
+        except FetchFailed as exc:
+            leader = self._log.leadership.node
+            raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
+        if taken.fault:
+            raise InvalidRequest(f"nothing has changed, because {printable(taken.fault)}")
+        return replace(partner, bundle=taken.bundle, remote=taken.remote)
+
+    async def _change(self, caller: Caller, request: ChangePartner) -> PartnerChanged:
+        await self._log.barrier()
+        state, domain = self._log.state, request.trust_domain
+        if (done := state.requests.get(caller.request_id)) is not None:
+            return PartnerChanged(done.index)
+        if (present := partner_named(state, domain)) is None:
+            known = [each.trust_domain for each in partners_of(state)]
+            others = f"partners are: {first_few(known)}" if known else "there is none"
+            raise NotFound(f'there is no partner "{printable(domain[:255])}"; {others}')
+        now = present.added_at if self._guard.fault() else epoch_seconds(self._clock)  # a removal cannot wait
+        head = caller.request_id, now, present.added_at, domain
+        services = None if request.services is None else _checked(request.services)
+        command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
+        index = await self._commit(caller, command, "removed" if services is None else "changed")
+        has_lost = set(present.services) - set(services or ())
+        return PartnerChanged(index, tuple(each.format(domain) for each in _AFTER_REMOVAL if has_lost))
+
+    async def _commit(self, caller: Caller, command: PartnerCommand, event: str) -> int:
+        index = await commit_once(self._log, command)
+        _log.warning(f"partner {event}", partner=command.trust_domain, source=caller.source, index=index)
+        return index
+
+
+def _replaced(state: CAState, request: Federate) -> Partner | None:
+    """Return the partner that a request replaces; an error if its trust domain cannot be added."""
+    domain, present = request.trust_domain, partner_named(state, request.trust_domain)
+    if state.active_root is None:
+        raise NotInitialized("the CA is not initialized yet; try again in a moment")
+    if problem := foreign_domain_problem(domain):
+        raise InvalidRequest(f'the trust domain "{printable(domain[:255])}" {problem}; write it as in example.org')
+    if domain == state.trust_domain:
+        raise InvalidRequest(
+            f"{domain} is the trust domain of this cluster, for which no partner may speak; use the string or the "
+            "domain of the other cluster. Two clusters with the same trust domain cannot federate"
+        )
+    if present and not request.replace:
+        raise Conflict(f"{domain} is a partner already; to trust this source for it from now on, add -replace")
+    if not present and len(partners_of(state)) >= PARTNERS_MAX:
+        raise InvalidRequest(f"there are {PARTNERS_MAX} partners, which is the limit; remove one first")
+    return present
+
+
+def _wanted(request: Federate, present: Partner | None) -> Partner:
+    """Return the partner before its first fetch; InvalidRequest."""
+    endpoint = request.endpoint
+    check_endpoint(endpoint)
+    serves_itself = domain_of(endpoint.spiffe_id) == request.trust_domain
+    if bool(request.bundle) != (needs_bundle := endpoint.profile == "file" or serves_itself):
+        raise InvalidRequest(
+            f"{'give' if needs_bundle else 'leave out'} the bundle (-bundle); it belongs to the profile file, and to "
+            "https_spiffe with an endpoint of the partner's own trust domain"
+        )
+    if serves_itself and endpoint.ca_pem:
+        raise InvalidRequest("leave out the CAs of the endpoint (-endpoint-ca); the bundle verifies it")
+    try:
+        bundle = stored(read_file(request.bundle)) if request.bundle else Bundle()
+    except ValueError as exc:
+        raise InvalidRequest(f"the bundle {exc}") from None
+    remote = None
+    if endpoint.profile == "caserver":
+        remote = Remote(
+            request.authorities, withdrawals=present.remote.withdrawals if present and present.remote else ()
+        )
+    kept = present.services if present else ()
+    services = kept if request.services is None else _checked(request.services)
+    return Partner(request.trust_domain, services, endpoint, bundle, remote)
+
+
+def _checked(services: tuple[str, ...]) -> tuple[str, ...]:
+    if len(services) > SERVICES_MAX:
+        raise InvalidRequest(f"there are {len(services)} services; the limit for one partner is {SERVICES_MAX}")
+    for each in services:
+        if each in ("", "*"):
+            raise InvalidRequest(f'"{each}" is not a service; name each one that gets the bundle')
+        check_service_name(each)
+    return tuple(sorted(set(services)))
+
+
+def _added_at(partner: Partner | None) -> int:
+    return partner.added_at if partner else 0
+
+
+def _warnings(state: CAState, partner: Partner, now: int) -> Iterator[str]:
+    domain, end = partner.trust_domain, expires_at(partner)
+    if not partner.services:
+        yield f"no service gets the bundle yet; run: caserver connect ca partner set -service=NAME {domain}"
+    if end is None or end <= now:
+        yield "the bundle has no valid root, so no leaf of the partner is accepted"
+    roots = [load_certificate(encode_pem("CERTIFICATE", each)) for each in partner.bundle.roots]
+    named = {name for root in roots for name in named_domains(root)}
+    if named and domain not in named:
+        yield (
+            f"its roots belong to the trust domain {printable(min(named)[:255])}; if the name or the file is wrong, run: "
+            f"caserver connect ca partner remove {domain}"
+        )
+    if partner.remote is not None and partner.remote.confirmed is None:
+        yield "it does not trust this cluster yet; give it the output of: caserver connect ca partner string"
+    theirs = {*map(public_key_der, roots)}
+    if any(public_key_der(load_certificate(each.pem)) in theirs for each in state.roots):
+        yield (
+            "both trust domains have the same root, so each can sign the identities of the other, with or without "
+            "federation; give each cluster a root of its own"
+        )

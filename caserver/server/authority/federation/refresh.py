@@ -1,0 +1,168 @@
+"""Keeps the bundles of partners current, on the leader. A failure leaves the last good bundle, and becomes a problem."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from functools import lru_cache
+
+import structlog
+
+from caserver.common.environment import Clock, Entropy, epoch_seconds, first
+from caserver.common.text.quoting import printable
+from caserver.errors import CaserverError
+from caserver.pki.certificates import describe, format_time
+from caserver.pki.keys import encode_pem
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
+from caserver.server.operations.federation import Fetched, PartnersRead, ReadPartners
+from caserver.server.operations.table import Handlers
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.log import Log, commit
+from caserver.server.state.machine.federation_apply import partner_named, partners_of
+from caserver.server.state.stored.commands import RefreshPartner
+from caserver.server.state.stored.federation import PARTNERS_MAX, Partner
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.partner_views import REFRESH_HINT, arrears, confirmed_by
+
+FAILING_FOR = 15.0  # seconds after which failed fetches are a problem; an election at the partner takes less
+BEHIND_FOR = 60.0  # seconds in which a partner should have confirmed a change
+# Each change wakes all hosts. So a bundle with this many changes within so many seconds is fetched less often.
+RESTLESS_CHANGES, RESTLESS_WITHIN, RESTLESS_EVERY = 10, 600.0, 30.0
+FILE_NOTICE = 30 * 86400  # seconds before the last root in a file expires
+
+_Key = tuple[str, int]  # trust domain, and when it was added
+
+_log = structlog.get_logger("caserver.authority.federation")
+
+
+def _followed(state: CAState, _leadership: Leadership) -> list[_Key]:
+    """Select the partners that have an endpoint."""
+    return [(each.trust_domain, each.added_at) for each in partners_of(state) if each.endpoint.urls]
+
+
+def expires_at(partner: Partner) -> int | None:
+    """Return when the last root of a partner expires; None without roots."""
+    return _last_end(partner.bundle.roots)
+
+
+@lru_cache(maxsize=2 * PARTNERS_MAX)  # for each check of health
+def _last_end(roots: tuple[bytes, ...]) -> int | None:
+    return max((describe(encode_pem("CERTIFICATE", each)).not_after for each in roots), default=None)
+
+
+@dataclass
+class _Progress:
+    """The fetches from one partner in this term. The other times are monotonic."""
+
+    fetcher: Fetcher
+    fetched_at: int = 0
+    error: str = ""
+    failing_since: float | None = None
+    behind_since: float | None = None
+    changed_at: deque[float] = field(default_factory=lambda: deque(maxlen=RESTLESS_CHANGES))
+
+    def is_restless(self, now: float) -> bool:
+        return len(self.changed_at) == RESTLESS_CHANGES and now - self.changed_at[0] < RESTLESS_WITHIN
+
+
+class Refresh:
+    """Fetches each bundle regularly while this server leads."""
+
+    def __init__(self, log: Log, *, download: Download, clock: Clock, entropy: Entropy) -> None:
+        self._log, self._download, self._clock, self._entropy = log, download, clock, entropy
+        self._progress: dict[_Key, _Progress] = {}
+        self.handlers: Handlers = {ReadPartners: self._read}
+
+    async def run(self) -> None:
+        """Follow the partners until the term ends, which cancels this."""
+        try:
+            while True:
+                keys = _followed(self._log.state, self._log.leadership)
+                self._progress = {key: self._progress.get(key) or self._begin() for key in keys}
+                await first(self._log.changed(_followed, keys), *map(self._follow, keys))
+        finally:
+            self._progress = {}
+
+    def problems(self, *, named: bool) -> tuple[tuple[str, str], ...]:
+        """Return code and reason of each problem; only operators may read ``named`` ones."""
+        state, found = self._log.state, dict[str, list[str]]()
+        for partner in partners_of(state) if self._log.leadership.is_leader else ():
+            reasons = ("PartnerBundleStale", self._staleness(partner)), ("PartnerBehind", self._lag(state, partner))
+            for code, reason in reasons:
+                if reason:
+                    found.setdefault(code, []).append(f"{partner.trust_domain}: {reason}")
+        hidden = "see: caserver connect ca partner list"
+        return tuple((code, "; ".join(each) if named else hidden) for code, each in found.items())
+
+    def _staleness(self, partner: Partner) -> str:
+        progress = self._progress.get((partner.trust_domain, partner.added_at))
+        if progress and self._has_lasted(progress.failing_since, FAILING_FOR):
+            return progress.error
+        if partner.is_from_backup:
+            return "" if partner.endpoint.urls else "its file came from a backup; add the present one with -replace"
+        end, now = expires_at(partner), epoch_seconds(self._clock)
+        if end is not None and not partner.endpoint.urls and end < now + FILE_NOTICE:
+            return f"the roots of its file end at {format_time(end)}; add a new one with -replace"
+        is_only_for_jwts = end is None and partner.remote is None and partner.bundle.jwt_keys
+        return "" if (end or 0) > now or is_only_for_jwts else "it has no valid root; tell its operator, or remove it"
+
+    def _lag(self, state: CAState, partner: Partner) -> str:
+        progress = self._progress.get((partner.trust_domain, partner.added_at))
+        confirmed = confirmed_by(partner)
+        allowed = BEHIND_FOR if confirmed and confirmed.authorities else BEHIND_FOR + REFRESH_HINT  # by another profile
+        is_late = progress is not None and self._has_lasted(progress.behind_since, allowed)
+        return ", ".join(arrears(state, partner)) if is_late else ""
+
+    def _has_lasted(self, since: float | None, seconds: float) -> bool:
+        return since is not None and self._clock.monotonic() - since >= seconds
+
+    async def _read(self, _caller: Caller, _request: ReadPartners) -> PartnersRead:
+        await self._log.barrier()
+        fetched = {domain: Fetched(each.fetched_at, each.error) for (domain, _), each in self._progress.items()}
+        return PartnersRead(self._log.state.index, fetched)
+
+    def _begin(self) -> _Progress:
+        return _Progress(Fetcher(self._download, clock=self._clock, entropy=self._entropy))
+
+    def _partner(self, key: _Key) -> Partner | None:
+        found = partner_named(self._log.state, key[0])
+        return found if found and found.added_at == key[1] else None
+
+    async def _follow(self, key: _Key) -> None:
+        progress = self._progress[key]
+        while (partner := self._partner(key)) is not None:
+            began = self._clock.monotonic()
+            error = await self._attempt(partner, progress)
+            if error != progress.error and error:
+                _log.warning("cannot fetch the whole bundle of a partner", partner=key[0], error=error)
+            elif error != progress.error:
+                _log.info("fetched the bundle of a partner again", partner=key[0])
+            partner = self._partner(key) or partner
+            progress.error, progress.fetched_at = error, progress.fetched_at if error else epoch_seconds(self._clock)
+            progress.failing_since = _since(progress.failing_since, began, lasts=bool(error))
+            progress.behind_since = _since(progress.behind_since, began, lasts=bool(arrears(self._log.state, partner)))
+            await self._clock.sleep(max(interval(partner), RESTLESS_EVERY if progress.is_restless(began) else 0))
+
+    async def _attempt(self, partner: Partner, progress: _Progress) -> str:
+        """Fetch and store a bundle; return why that failed, or an empty text."""
+        try:
+            taken = await progress.fetcher.fetch(partner, self._log.state)
+            bundle, remote = taken.bundle, taken.remote
+            if (bundle, remote) != (partner.bundle, partner.remote) or partner.is_from_backup:
+                at = epoch_seconds(self._clock)
+                await commit(self._log, RefreshPartner(at, partner.trust_domain, partner.added_at, bundle, remote))
+        except (FetchFailed, CaserverError) as exc:
+            return str(exc)
+        except Exception:  # noqa: BLE001 - no answer of a partner may stop this server; logged with its traceback
+            _log.exception("cannot read the bundle of a partner", partner=partner.trust_domain)
+            return "internal error, see the log of the leader"
+        if (bundle.roots, bundle.jwt_keys) != (partner.bundle.roots, partner.bundle.jwt_keys):
+            counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
+            _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
+            progress.changed_at.append(self._clock.monotonic())
+        return printable(taken.fault)
+
+
+def _since(before: float | None, now: float, *, lasts: bool) -> float | None:
+    return None if not lasts else now if before is None else before

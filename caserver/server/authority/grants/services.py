@@ -1,0 +1,140 @@
+"""Changes the grants of services on the leader, and says what that means for their holders."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from math import ceil
+
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.text.quoting import first_few, last_argument
+from caserver.errors import Conflict, InvalidRequest
+from caserver.pki.certificates import format_time
+from caserver.pki.spiffe import check_service_name
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.grants.claims import service_claims, sharing_warnings
+from caserver.server.operations.grants import ChangeGrant, GrantChanged, RenewLeaves
+from caserver.server.state.log import Log, submit
+from caserver.server.state.machine.claims import NO_GRANT, grants_of
+from caserver.server.state.settings.comparison import short_duration
+from caserver.server.state.stored.commands import RenewService, SetServiceGrant
+from caserver.server.state.stored.model import CAState, ServiceGrant
+from caserver.server.state.stored.results import Applied
+from caserver.server.state.views.denial import remaining
+from caserver.server.state.views.grants import check_ttl, settings_of
+from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.pods import PodLeaves, PodWait
+from caserver.server.state.views.reissue import renew_window
+
+SERVICES_MAX = 5000  # with a grant
+_ROUNDS = 3  # decisions on one request while others change the same grant
+_NOTICE = 25  # seconds until an agent reads the roots again, which announce the change
+_LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS = 45, 10  # percent of its life that a leaf has left at its renewal, at least
+
+_Request = ChangeGrant | RenewLeaves
+
+
+class ServiceGrants:
+    """Sets names and lifetimes for services, and has their keys replaced."""
+
+    def __init__(
+        self, log: Log, *, reissued: Callable[[CAState], int], pod_leaves: PodLeaves, clock: Clock, guard: ClockGuard
+    ) -> None:
+        self._log = log
+        self._reissued = reissued
+        self._pod_leaves = pod_leaves
+        self._clock = clock
+        self._guard = guard
+
+    async def change(self, caller: Caller, request: _Request) -> GrantChanged:
+        """Plan or make a change; a retry has no second effect."""
+        check_service_name(request.service)
+        await self._log.barrier()
+        for _ in range(_ROUNDS):
+            state, now = self._log.state, epoch_seconds(self._clock)
+            grant = former = grants_of(state).services.get(request.service, NO_GRANT)
+            if caller.request_id in state.requests:
+                return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
+            _refuse_pattern(state, request.service, now)
+            command: RenewService | SetServiceGrant = RenewService(caller.request_id, now, request.service)
+            if isinstance(request, ChangeGrant):
+                if request.names.is_given:
+                    self._guard.require()  # the clock decides whether a former owner still has a name
+                grant = _wanted(state, request, former, now)
+                command = SetServiceGrant(caller.request_id, now, request.service, former, grant)
+                if grant == former:
+                    return GrantChanged(state.index, grant, ("Nothing changes.",), ())
+            texts = (
+                tuple(self._effects(state, request.service, former, grant)),
+                tuple(_warnings(state, request, former, grant, now)),
+            )
+            result = Applied(state.index) if request.dry_run else await submit(self._log, command)
+            if isinstance(result, Applied):
+                return GrantChanged(result.index, grant, *texts)
+        raise Conflict("other requests changed the same grant several times; try again")
+
+    def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
+        within, longest = ceil(renew_window(state, self._reissued(state))) + _NOTICE, settings_of(state).leaf_ttl
+        yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
+        pods = [each for each in self._pod_leaves(state) if each.service == service]
+        yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()
+        if grant.ttl != former.ttl:
+            yield _outage_text(grant.ttl or longest)
+
+
+def _refuse_pattern(state: CAState, service: str, now: int) -> None:
+    """Refuse a name with a star, unless a service really has it."""
+    if "*" not in service or service in grants_of(state).services:
+        return
+    if remaining(state.ledger, service, now).last_expires_at is None:
+        raise InvalidRequest(
+            "name one service, no pattern. For all services, `caserver connect ca update` sets names and lifetime, "
+            "and `caserver connect ca rotate` replaces the keys"
+        )
+
+
+def _wanted(state: CAState, request: ChangeGrant, former: ServiceGrant, now: int) -> ServiceGrant:
+    check_ttl(request.ttl or 0)
+    if request.ttl and request.ttl > (longest := settings_of(state).leaf_ttl):
+        raise InvalidRequest(
+            f"TTL: {short_duration(request.ttl)} is longer than LeafCertTTL; use at most {short_duration(longest)}"
+        )
+    claims = service_claims(state, request.service, former.claims, request.names, now)
+    grant = ServiceGrant(claims, former.ttl if request.ttl is None else request.ttl)
+    if former == NO_GRANT != grant and len(grants_of(state).services) >= SERVICES_MAX:
+        raise Conflict(f"{SERVICES_MAX} services have a grant, which is the limit; delete some, or use LeafDNSNames")
+    return grant
+
+
+def _warnings(state: CAState, request: _Request, former: ServiceGrant, grant: ServiceGrant, now: int) -> Iterator[str]:
+    service = request.service
+    ends = remaining(state.ledger, service, now).last_expires_at
+    if service in state.denied:
+        yield f"{service} is denied, so it gets no new leaf before: caserver connect ca allow {last_argument(service)}"
+    if ends is None:
+        yield f"{service} has no live leaf; if you expected one, check the name"
+    elif isinstance(request, RenewLeaves):
+        yield (
+            f"the former keys work until {format_time(ends)}; if one was stolen, run `caserver connect ca revoke` "
+            "with -service"
+        )
+    elif lost := [each.name for each in former.claims if each not in grant.claims]:
+        yield f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}"
+    yield from sharing_warnings(state, [each for each in grant.claims if each not in former.claims], "", now)
+    if hosts := _older_agents(state, service):
+        yield f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}"
+
+
+def _older_agents(state: CAState, service: str) -> list[str]:
+    """Return the hosts of a service whose agents name no release."""
+    names = {service, service.removesuffix("-sidecar-proxy")}
+    hosts = (each for each in state.acl.hosts.values() if each.contacts and not each.contacts[0].release)
+    return sorted(host_title(each) for each in hosts if not names.isdisjoint(each.services))
+
+
+def _outage_text(ttl: int) -> str:
+    agents, others = (short_duration(ttl * percent // 100) for percent in (_LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS))
+    return (
+        f"Leaves of {short_duration(ttl)} survive an outage of the CA of {agents} with an agent or Identity, "
+        f"and of {others} with other clients."
+    )

@@ -1,0 +1,185 @@
+"""Turns JWT-SVIDs on and off, and makes and rotates their keys, on the leader.
+
+Each step is decided from the state. So one path makes the first keys, and new ones after a theft or in a restored cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Iterator
+from urllib.parse import urlsplit
+
+import structlog
+from msgspec.structs import asdict, replace
+
+from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds, wait_at_most
+from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized
+from caserver.pki.jwt_key import JWTKey
+from caserver.pki.keys import pkcs8_pem, public_key_der
+from caserver.server.acl.auth_methods import is_safe_url
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.ca_keys import NONCE_BYTES
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.keys.keyring import Keyring
+from caserver.server.operations.jwts import ChangeIssuer, IssuerChanged, RotateJWTKey
+from caserver.server.operations.table import Handlers
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.log import Log, commit_once
+from caserver.server.state.settings.comparison import short_duration
+from caserver.server.state.stored.commands import AddJWTKeys, SetJWTSettings
+from caserver.server.state.stored.custody import Keeper
+from caserver.server.state.stored.jwt_issuer import (
+    PERIOD_MAX,
+    PERIOD_MIN,
+    TTL_MAX,
+    TTL_MIN,
+    Algorithm,
+    JWTIssuer,
+    JWTSettings,
+    SigningKey,
+    key_purpose,
+)
+from caserver.server.state.stored.model import CAState
+
+PUBLISHED_FOR = 300  # seconds before a key signs: five refresh hints (SPIFFE Federation 4.1)
+OFF = "JWT-SVIDs are off; to turn them on, run: caserver connect ca jwt-issuer enable"
+_CHECK_EVERY, _RETRY = 60.0, 2.0  # seconds
+_SKEW = 60  # seconds by which a time in the state may be ahead without a wrong clock
+_URL_MAX = 255  # characters
+_KEY_TYPES = {"ES256": ("ec", 256), "RS256": ("rsa", 2048)}
+
+_log = structlog.get_logger("caserver.authority.jwts")
+
+
+def _enabled(state: CAState, _leadership: Leadership) -> JWTIssuer | None:
+    """Select the issuer while JWT-SVIDs are on."""
+    return state.jwt if state.jwt and state.jwt.settings else None
+
+
+def unpublished_for(issuer: JWTIssuer, now: int) -> int:
+    """Return the seconds until verifiers have the next key as surely as the one that signs."""
+    signing, following = issuer.keys
+    age = now - following.published_at
+    is_known = following.published_at == signing.published_at or age < -_SKEW  # the second: a clock was wrong
+    return 0 if is_known else max(0, PUBLISHED_FOR - age)
+
+
+def rotation_at(issuer: JWTIssuer, now: int) -> int | None:
+    """Return when the next key takes over; None without keys."""
+    if issuer.settings is None or not issuer.keys:
+        return None
+    is_outdated = issuer.keys[0].algorithm != issuer.settings.algorithm or issuer.rotated_at > now + _SKEW
+    due = now if is_outdated else issuer.rotated_at + issuer.settings.rotation_period
+    return max(due, now + unpublished_for(issuer, now))
+
+
+class JWTKeys:
+    """Keeps a signing key and its successor while JWT-SVIDs are on."""
+
+    def __init__(
+        self, log: Log, *, keyring: Keyring, guard: ClockGuard, clock: Clock, entropy: Entropy, workers: Workers
+    ) -> None:
+        self._log, self._keyring, self._guard = log, keyring, guard
+        self._clock, self._entropy, self._workers = clock, entropy, workers
+        self._turn = asyncio.Lock()
+        self.handlers: Handlers = {ChangeIssuer: self._change, RotateJWTKey: self._rotate}
+
+    async def run(self) -> None:
+        """Take each step that is due until the term ends, which cancels this."""
+        while True:
+            issuer, pause = _enabled(self._log.state, self._log.leadership), _CHECK_EVERY
+            if issuer is None:
+                await self._log.changed(_enabled, None)
+                continue
+            try:
+                await self._step()
+            except CaserverError as exc:
+                _log.warning("cannot make a key for JWT-SVIDs; retrying", error=str(exc))
+                pause = _RETRY
+            await wait_at_most(self._clock, pause, self._log.changed(_enabled, issuer))
+
+    async def _step(self) -> None:
+        async with self._turn:
+            issuer, now = self._log.state.jwt, epoch_seconds(self._clock)
+            if not issuer or issuer.settings is None:
+                return
+            if not issuer.keys or issuer.keys[-1].algorithm != issuer.settings.algorithm:
+                await self._add(issuer, issuer.settings.algorithm, rotates=False)
+            elif (rotation_at(issuer, now) or 0) <= now and self._guard.is_proven():
+                await self._add(issuer, issuer.settings.algorithm, rotates=True)
+
+    async def _add(self, issuer: JWTIssuer, algorithm: Algorithm, *, rotates: bool, request_id: str = "") -> int:
+        at = epoch_seconds(self._clock)
+        keys = tuple([await self._new_key(algorithm, at) for _ in range(1 if issuer.keys else 2)])
+        command = AddJWTKeys(request_id or keys[0].public.id, at, issuer.index, keys, rotates)
+        index = await commit_once(self._log, command)
+        _log.info("JWT key rotated" if rotates else "JWT key published", next_key=keys[-1].public.id, index=index)
+        return index
+
+    async def _new_key(self, algorithm: Algorithm, at: int) -> SigningKey:
+        key = await self._workers.run(self._entropy.private_key, *_KEY_TYPES[algorithm])
+        der = public_key_der(key.public_key())
+        public, nonce = JWTKey(hashlib.sha256(der).hexdigest()[:32], der), self._entropy.bytes(NONCE_BYTES)
+        sealed = self._keyring.seal(pkcs8_pem(key).reveal().encode(), purpose=key_purpose(public.id), nonce=nonce)
+        return SigningKey(public, algorithm, sealed, at)
+
+    async def _change(self, caller: Caller, request: ChangeIssuer) -> IssuerChanged:
+        await self._log.barrier()
+        state, warnings = self._log.state, tuple[str, ...]()
+        if state.active_root is None:
+            raise NotInitialized("the CA is not initialized yet; try again in a moment")
+        former = state.jwt.settings if state.jwt else None
+        settings = _wanted(former or JWTSettings(), request) if request.enabled else None
+        if settings != former and caller.request_id not in state.requests:
+            await commit_once(
+                self._log, SetJWTSettings(caller.request_id, epoch_seconds(self._clock), former, settings)
+            )
+            _log.warning("JWT-SVIDs configured" if settings else "JWT-SVIDs turned off", source=caller.source)
+            warnings = tuple(_warnings(state, former, settings))
+        await self._step()
+        return IssuerChanged(self._log.state.index, warnings)
+
+    async def _rotate(self, caller: Caller, request: RotateJWTKey) -> IssuerChanged:
+        await self._log.barrier()
+        async with self._turn:
+            state = self._log.state
+            if (done := state.requests.get(caller.request_id)) is not None:
+                return IssuerChanged(done.index)
+            if not state.jwt or state.jwt.settings is None:
+                raise Conflict(OFF)
+            if not state.jwt.keys:
+                raise NotInitialized("the keys for JWT-SVIDs are not made yet; try again in a moment")
+            self._guard.require()
+            if (left := unpublished_for(state.jwt, epoch_seconds(self._clock))) and not request.force:
+                raise Conflict(f"verifiers may lack the next key for {left} s more; wait, or add -force")
+            algorithm = state.jwt.settings.algorithm
+            return IssuerChanged(await self._add(state.jwt, algorithm, rotates=True, request_id=caller.request_id))
+
+
+def _wanted(former: JWTSettings, request: ChangeIssuer) -> JWTSettings:
+    """Return the settings after a request; InvalidRequest."""
+    given = {name: value for name, value in asdict(request).items() if name != "enabled" and value is not None}
+    settings = replace(former, **given)
+    for name, seconds, least, most in (
+        ("TTL", settings.ttl, TTL_MIN, TTL_MAX),
+        ("RotationPeriod", settings.rotation_period, PERIOD_MIN, PERIOD_MAX),
+    ):
+        if not least <= seconds <= most:
+            raise InvalidRequest(f"{name}: {seconds}s is not from {short_duration(least)} to {short_duration(most)}")
+    url = settings.url
+    if url and not (url.isascii() and len(url) <= _URL_MAX and is_safe_url(url) and not set(url) & set("?#")):
+        raise InvalidRequest("URL: write it as https://HOST[:PORT][/PATH], without a user, a query or a fragment")
+    return settings
+
+
+def _warnings(state: CAState, former: JWTSettings | None, settings: JWTSettings | None) -> Iterator[str]:
+    if settings is None:
+        yield "the keys are erased, so verifiers refuse all tokens as soon as they have fetched the keys again"
+        return
+    if former and former.url not in ("", settings.url):
+        yield f"verifiers that expect the issuer {former.url} refuse new tokens"
+    if urlsplit(settings.url).path.strip("/"):
+        yield f"your proxy must pass {settings.url.rstrip('/')}/.well-known/ on to /.well-known/ of the servers"
+    if former is None and state.active_root is not None and state.active_root.custody.top_key is not Keeper.STATE:
+        yield "the signing key is not in Vault or the HSM: the disks and backups of the servers hold it, sealed"

@@ -1,0 +1,184 @@
+"""Checks of a CA key in a device, on this server and on the others.
+
+Every server tests the key of the active root with a signature, because each one may become the leader. A leader that cannot
+sign hands over to a server that can. Without such a key, nothing runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import structlog
+
+from caserver.common.environment import Clock, wait_at_most, within
+from caserver.errors import CaserverError, InvalidConfig, NotLeader, ProviderUnavailable
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.cluster import CheckKey, KeyChecked
+from caserver.server.operations.request import PEER_TIMEOUT
+from caserver.server.operations.table import Handlers
+from caserver.server.providers.ports import Providers
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.log import Log
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.held_keys import key_of
+from caserver.server.state.views.lineage import lineage
+
+CHECK_EVERY = 5.0  # seconds
+_REPLICATION_PAUSES = (0.5, 1.0, 2.0, 4.0)  # seconds; a new key may need them to reach other devices
+_SEARCH_PAUSE = 1.0  # seconds between two searches for another leader
+_REMEDY = "give every server the same token, or tokens that replicate their keys"
+
+_log = structlog.get_logger("caserver.authority.key_reach")
+
+
+def active_key(state: CAState) -> CheckKey | None:
+    """Return the check of the key that signs leaves; None unless it is in a device."""
+    root = state.active_root
+    if root is None or not root.key_name:
+        return None
+    return CheckKey(root.key_name.provider, root.key_name.label, key_of(lineage(root).issuer))
+
+
+def with_code(problem: str) -> tuple[tuple[str, str], ...]:
+    """Return code and reason for the problem of a server; nothing if it has none."""
+    return (("KeyUnreachable", problem),) if problem else ()
+
+
+def _occasion(state: CAState, leadership: Leadership) -> tuple[int, bool]:
+    return state.ca_epoch, leadership.is_leader
+
+
+class KeyReach:
+    """Watches the device of this server, and asks the other servers about theirs."""
+
+    def __init__(
+        self,
+        log: Log,
+        *,
+        providers: Providers,
+        ask: Callable[[str, CheckKey], Awaitable[KeyChecked]],
+        transfer: Callable[[str], Awaitable[bool]],
+        may_lead: Callable[[], bool],
+        clock: Clock,
+    ) -> None:
+        """``ask`` sends a request to another server, and ``transfer`` gives it the leadership."""
+        self._log = log
+        self._providers = providers
+        self._ask, self._transfer, self._may_lead = ask, transfer, may_lead
+        self._clock = clock
+        self._watched: CheckKey | None = None
+        self._problem = ""  # with the watched key
+        self._searching = asyncio.Lock()
+        self._search_at = 0.0  # monotonic
+        self.handlers: Handlers = {CheckKey: self._answer}
+
+    @property
+    def problem(self) -> str:
+        """Why this server cannot sign with the key of the active root; empty if it can."""
+        return self._problem if self._problem and self._watched == active_key(self._log.state) else ""
+
+    @property
+    def problems(self) -> tuple[tuple[str, str], ...]:
+        """Code and reason of ``problem``."""
+        return with_code(self.problem)
+
+    async def run(self) -> None:
+        """Test the key of the active root, until cancelled."""
+        while True:
+            seen, check = _occasion(self._log.state, self._log.leadership), active_key(self._log.state)
+            if check is None:
+                await self._log.changed(_occasion, seen)
+                continue
+            self._note(check, await self._tested(check))
+            if self.problem:
+                await self._hand_over(check)
+            await wait_at_most(self._clock, CHECK_EVERY, self._log.changed(_occasion, seen))
+
+    async def give_way(self, failure: CaserverError | None = None) -> None:
+        """Raise NotLeader if this server cannot use the active key, and another one has taken over.
+
+        ``failure`` is that of a signature with this key.
+        """
+        if failure is None and not self._problem:  # as before nearly every leaf
+            return
+        if (check := active_key(self._log.state)) is None:
+            return
+        if failure is not None:
+            self._note(check, self._reason(failure))
+        if self.problem and await self._hand_over(check):
+            raise NotLeader(self._problem)
+
+    async def give_way_for(self, *providers: str) -> None:
+        """Like ``give_way``, for work that needs the devices of these providers; they are tested now."""
+        active = active_key(self._log.state)
+        for name in dict.fromkeys(providers):
+            check = active if active and active.provider == name else CheckKey(name)
+            if (problem := await self._tested(check)) and await self._hand_over(check):
+                raise NotLeader(problem)
+
+    async def survey(self, check: CheckKey, *, force: bool = False) -> tuple[str, ...]:
+        """Return a warning for each other server that cannot use a key; InvalidConfig if they are a majority.
+
+        Such a majority could be left alone, and then sign nothing. If it cannot sign today either, nothing is lost.
+        """
+        names = sorted(self._log.leadership.peers)
+        pauses = list(_REPLICATION_PAUSES if check.label else ())
+        while True:
+            answers = await asyncio.gather(*(self._asked(name, check, check.operation.timeout) for name in names))
+            unable = [each for each in answers if each and each.problem]
+            if force or 2 * len(unable) <= len(names) + 1 or not any(each.signs_today for each in unable):
+                break
+            if not pauses:
+                lines = ("most servers could not sign:", *(each.problem for each in unable), _REMEDY)
+                raise InvalidConfig("\n".join(lines))
+            await self._clock.sleep(pauses.pop(0))
+        unknown = (name for name, answer in zip(names, answers, strict=True) if answer is None)
+        return (
+            *(each.problem for each in unable),
+            *(f"{name} did not answer whether it reaches the device; run `doctor` when it is back" for name in unknown),
+        )
+
+    async def _answer(self, _caller: Caller, check: CheckKey) -> KeyChecked:
+        # The latest result comes at once, also if the device hangs.
+        problem = self._problem if check == self._watched == active_key(self._log.state) else await self._tested(check)
+        return KeyChecked(problem, signs_today=not self.problem, may_lead=self._may_lead())
+
+    async def _tested(self, check: CheckKey) -> str:
+        factory = self._providers.get(check.provider)
+        try:
+            if factory is not None and factory.device is not None:
+                await factory.device.check(check.label, check.public_key)
+        except ProviderUnavailable as exc:
+            return self._reason(exc)
+        return ""
+
+    def _reason(self, failure: CaserverError) -> str:
+        return f"{self._log.leadership.node} cannot sign: {failure.detail}"
+
+    def _note(self, check: CheckKey, problem: str) -> None:
+        if problem and problem != self._problem:
+            _log.warning("this server cannot use the CA key", key=check.label, reason=problem)
+        elif self._problem and not problem:
+            _log.info("this server can use the CA key again", key=check.label)
+        self._watched, self._problem = check, problem
+
+    async def _hand_over(self, check: CheckKey) -> bool:
+        """Return whether another server leads now. Only one that passes the check is chosen, so leadership does not circle."""
+        async with self._searching:
+            if self._log.leadership.is_leader and self._clock.monotonic() >= self._search_at:
+                for name in sorted(self._log.leadership.peers):
+                    answer = await self._asked(name, check, PEER_TIMEOUT)
+                    if answer is not None and answer.may_lead and not answer.problem and await self._transfer(name):
+                        _log.warning("transferred leadership, because this server cannot use the device", to=name)
+                        return True
+                self._search_at = self._clock.monotonic() + _SEARCH_PAUSE
+            return not self._log.leadership.is_leader
+
+    async def _asked(self, name: str, check: CheckKey, seconds: float) -> KeyChecked | None:
+        if not self._log.leadership.peers.get(name):
+            return None
+        try:
+            return await within(self._clock, seconds, self._ask(name, check))
+        except (CaserverError, TimeoutError):
+            return None

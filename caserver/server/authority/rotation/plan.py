@@ -1,0 +1,333 @@
+"""Step 1 of a rotation: plan the change. It decides what a new configuration needs.
+
+Planning is pure: it needs only the state and the provider's answer. The same plan is shown and carried out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.common.text.fields import Fault, fault_text
+from caserver.errors import InvalidConfig
+from caserver.pki.certificates import describe, format_time, load_certificate
+from caserver.pki.chain import named
+from caserver.pki.given_chain import strict_warnings
+from caserver.pki.java_paths import common_name_fault, java_warning, reading_faults
+from caserver.pki.name_constraints import readable_limits
+from caserver.pki.operator_root import dns_name_faults, operator_chain
+from caserver.server.authority.grants.claims import require_claims_allowed, template_warnings
+from caserver.server.authority.rotation.barred_roots import require_not_barred
+from caserver.server.authority.rotation.bridge import Bridge, SameRoot, bridge
+from caserver.server.authority.rotation.former_roots import distrust_warnings
+from caserver.server.authority.rotation.intent import Intent
+from caserver.server.authority.rotation.path_limits import limit_warnings
+from caserver.server.authority.rotation.plan_texts import chain_effect, effects, name_warnings, steps
+from caserver.server.authority.rotation.returning_root import return_warnings, returning_roots
+from caserver.server.authority.rotation.root_change import expected_root_change, with_effective, with_pods
+from caserver.server.operations.ca import Effect, Plan, RootChange
+from caserver.server.providers.ports import Inspection
+from caserver.server.state.machine.device_keys import is_destroyed
+from caserver.server.state.settings.comparison import changes
+from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, same_pem
+from caserver.server.state.stored.custody import Keeper
+from caserver.server.state.stored.model import CARoot, CAState, Index
+from caserver.server.state.views.grants import NameRules
+from caserver.server.state.views.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
+from caserver.server.state.views.lineage import Lineage, lineage
+from caserver.server.state.views.links import NewChains, offered
+from caserver.server.state.views.partner_views import rotation_warnings
+from caserver.server.state.views.pods import NO_PODS, PodWait
+from caserver.server.state.views.reissue import reissue_time
+
+_ORDER = tuple(Effect)  # smallest effect first
+# Not one of the warnings, which scripts expect to be empty for an ordinary rotation.
+_RESTARTS = (
+    "Programs that read roots only at their start, such as etcd and Mosquitto, need a restart or exec_roots.",
+    "Otherwise they reject leaves as soon as these have no cross-signed certificate: caserver help workload",
+)
+
+
+class PlannedChange(Struct, frozen=True):
+    """The plan with the intent that it carries out, and the indexes it was decided on."""
+
+    plan: Plan
+    intent: Intent
+    way: Bridge
+    expect_index: Index  # ModifyIndex of the present configuration; 0: there is none
+    expect_epoch: int
+
+
+def plan_change(
+    state: CAState,
+    intent: Intent,
+    *,
+    stored: CAConfiguration,
+    inspection: Inspection,
+    now: int,
+    leaves: int = 0,
+    pods: PodWait = NO_PODS,
+) -> PlannedChange:
+    """Plan the change from the configuration ``stored`` to ``intent``, for which the provider found ``inspection``.
+
+    ``leaves`` is how many a rotation replaces, apart from those of ``pods``.
+    InvalidConfig if the root in force does not allow the change.
+    """
+    active, wanted = state.active_root, intent.configuration
+    new = inspection.lineage(wanted)
+    way: Bridge = SameRoot()
+    effect, reason = _effect(active, wanted, stored, inspection)
+    if _ORDER.index(effect) <= _ORDER.index(intent.at_least) and intent.at_least is not Effect.NOTHING:
+        effect, reason = intent.at_least, intent.reason
+    _check(active, wanted, stored, inspection, effect)
+    # A cluster from a snapshot of Consul has roots, but no key at its provider before its first change.
+    if active is None and state.roots and state.change is None and not state.cleanups:
+        require_own_path(inspection)
+    is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
+    if is_new:
+        key = inspection.public_key
+        if intent.may_readmit and effect is Effect.ROTATE:
+            intent = replace(intent, readmits=returning_roots(state, inspection.root_pem, inspection.chain, now))
+        require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain, readmits=intent.readmits)
+        way = bridge(state, new, wanted, now, distrusts=intent.distrusts, force=intent.force)
+    _require_usable(state, intent, inspection, now)
+    index = state.configuration_index
+    rotation = None
+    if effect is Effect.ROTATE:
+        rotation = with_pods(expected_root_change(state, wanted, inspection, way, now, leaves), pods)
+    changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
+    next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
+    window = max(int(reissue_time(leaves, wanted.effective.csr_max_per_second)), pods.seconds)
+    reissues = is_new or stored.effective.naming != wanted.effective.naming
+    plan = Plan(
+        effect=effect,
+        modify_index=index,
+        reason=reason,
+        warnings=(
+            *(return_warnings(state, inspection.root_pem or "", inspection.chain) if intent.readmits else ()),
+            *inspection.warnings,
+            *(_leaving_warnings(active, stored, new) if rotation else ()),
+            *(_custody_warnings(state, stored, new) if is_new else ()),
+            *way.warnings,
+            *((*_chain_warnings(state, new, way, now), *limit_warnings(new)) if is_new else ()),
+            *(_java_warnings(new, rotation) if is_new else ()),
+            *(_lifetime_warnings(state, wanted, stored, now) if rotation is None or rotation.cross_signed else ()),
+            *name_warnings(state, stored.effective, wanted.effective, now),
+            *template_warnings(state, {*wanted.effective.leaf_domains} - {*stored.effective.leaf_domains}, now),
+            *distrust_warnings(state, distrusted),
+            *(rotation_warnings(state, is_cross_signed=way.is_promised) if rotation else ()),
+            *_return_warnings(state.root(intent.returns_to), wanted, now),
+        ),
+        steps=steps(effect, state, wanted, way, rotation, window=window, distrusted=distrusted),
+        effects=(
+            *effects(changed, wanted, next_rotation, now, window=window),
+            *(_RESTARTS if rotation and active else ()),
+            *(chain_effect(new) if is_new else ()),
+            *(pods.lines() if reissues else ()),
+        ),
+        changes=changed,
+        permissions=inspection.needs,
+        rotation=rotation,
+    )
+    return PlannedChange(plan=plan, intent=intent, way=way, expect_index=index, expect_epoch=state.ca_epoch)
+
+
+def _java_warnings(new: Lineage, rotation: RootChange | None) -> tuple[str, ...]:
+    """Apply Java's rules for names to the given certificates. The proof adds those that do not exist yet."""
+    copy = (new.root,) if new.root and rotation and rotation.cross_signed else ()
+    fault = common_name_fault([*map(load_certificate, (*new.given, *copy))])
+    lone = (new.root,) if new.root and not new.given else ()  # ``strict_warnings`` covers a chain
+    return tuple(map(java_warning, filter(None, (fault, *reading_faults(map(load_certificate, lone))))))
+
+
+def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfiguration, now: int) -> tuple[str, ...]:
+    """Warn if longer leaves would outlive a link that they carry."""
+    active, leaf_ttl = state.active_root, wanted.effective.leaf_ttl
+    if active is None or leaf_ttl <= stored.effective.leaf_ttl:
+        return ()
+    carried = NewChains(with_effective(state, wanted), active).carried_until(now)
+    if all(until + leaf_ttl <= describe(pem).not_after for pem, until in carried.items()):
+        return ()
+    warning = (
+        "new leaves can outlive their cross-signed certificate. Agents and caches handle that, but Java rejects the chain of "
+        f"a client that renews by NotAfter alone; for those, raise LeafCertTTL after {format_time(max(carried.values()))}"
+    )
+    return (warning,)
+
+
+def with_granted_names(refusal: InvalidConfig, state: CAState, wanted: CAConfiguration) -> InvalidConfig:
+    """Add the granted names that a refused chain excludes, too: each further refusal costs another signature."""
+    try:
+        chain = operator_chain(wanted.root_cert or "", None)
+    except (InvalidConfig, ValueError):
+        return refusal
+    pems = dict.fromkeys((*chain.intermediates, chain.root))
+    readable = [pem for pem in pems if readable_limits(load_certificate(pem)) is not None]  # others exclude all
+    try:
+        require_claims_allowed(state, NameRules.of(wanted.effective, readable))
+    except InvalidConfig as exc:
+        return InvalidConfig("\n".join(dict.fromkeys((*refusal.detail.split("\n"), *exc.detail.split("\n")))))
+    return refusal
+
+
+def require_own_path(inspection: Inspection) -> None:
+    """Refuse the keys that a new cluster finds under its names: its cleanup would delete those of another cluster."""
+    for name in inspection.own_keys:
+        remedy = "set a path of its own; to replace a lost cluster, start with `-restore` and its backup instead"
+        raise InvalidConfig(
+            f"IntermediatePKIPath: has the key {name} of another cluster with this trust domain; {remedy}"
+        )
+
+
+def keeps_external_root(intent: Intent, stored: CAConfiguration) -> bool:
+    """Return whether the root at a provider stays, whatever other roots the provider has there now."""
+    wanted = intent.configuration
+    same_place = wanted.provider == stored.provider and wanted.settings.root_place == stored.settings.root_place
+    return wanted.custody.is_at_provider and same_place and intent.at_least is not Effect.ROTATE
+
+
+def _effect(
+    active: CARoot | None, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection
+) -> tuple[Effect, str]:
+    """Return the effect, and the reason why root or intermediate change."""
+    if active is None:
+        return Effect.ROTATE, "there is no root yet"
+    if reason := _other_root(active, wanted, stored, inspection):
+        return Effect.ROTATE, reason
+    if wanted.root_cert is not None and _has_other_chain(active, inspection):
+        return Effect.RENEW, "another intermediate is given" if inspection.chain else "the root itself signs leaves"
+    if wanted.root_cert is not None and wanted.key_name != (active.key_name or None):
+        return Effect.RENEW, "its key has another label"
+    if same_meaning(stored, wanted):
+        return Effect.NOTHING, ""
+    if _intermediate_settings(stored) == _intermediate_settings(wanted):
+        return Effect.STORE, ""
+    return Effect.RENEW, "settings of the intermediate change"
+
+
+def _has_other_chain(active: CARoot | None, inspection: Inspection) -> bool:
+    return active is None or not same_pem("".join(inspection.chain), "".join(lineage(active).given))
+
+
+def _other_root(active: CARoot, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection) -> str:
+    """Return why the configuration needs another root; empty if the active one stays."""
+    if stored.provider != wanted.provider:
+        return f"the provider changes from {stored.provider} to {wanted.provider}"
+    if wanted.custody.is_at_provider:
+        stays = keeps_external_root(Intent(wanted), stored) or inspection.root_id == active.id
+        return "" if stays else f"there is another root at the new {wanted.settings.root_setting[0]}"
+    if wanted.root_cert is not None:
+        return "" if inspection.root_id == active.id else "RootCert is another root"
+    if wanted.custody.own:
+        setting = wanted.custody.key_setting
+        like = stored.root_cert is None and not any(each.key == setting for each in changes(stored, wanted))
+        return "" if like else f"{setting} is another key"
+    present, key = f"{active.key_type} {active.key_bits}", _key(wanted)
+    return "" if present == key else f"the key type changes from {present} to {key}"
+
+
+def _key(configuration: CAConfiguration) -> str:
+    return f"{configuration.effective.private_key_type} {configuration.effective.private_key_bits}"
+
+
+def _check(
+    active: CARoot | None, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection, effect: Effect
+) -> None:
+    """Raise InvalidConfig for a change that the root in force does not allow."""
+    if active is None:
+        return
+    stays_external = wanted.provider == stored.provider and wanted.custody.is_at_provider
+    if effect is Effect.ROTATE and stays_external and inspection.root_id == active.id:
+        key, value = wanted.settings.root_setting
+        remedy = f"create another root there and make it the default issuer, or set another {key}"
+        if inspection.chain:
+            remedy += "; for another intermediate below the same root, run: caserver connect ca renew-intermediate"
+        raise InvalidConfig(str(Fault(key, f"{value} has no other root", remedy)))
+    if effect is Effect.ROTATE or not wanted.custody.own or inspection.chain or _key(wanted) == _key(stored):
+        return
+    present = f"{active.key_type} {active.key_bits}"
+    if _key(wanted) != present:
+        problem = f"{_key(wanted)} does not fit your own root, whose key is {present}"
+        settings = f"RootCert and {wanted.custody.key_setting}"
+        remedy = f"give another {settings}, or run `caserver connect ca rotate` first to generate a root"
+        raise InvalidConfig(fault_text([Fault("Config.PrivateKeyType", problem, remedy)]))
+
+
+def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now: int) -> None:
+    """Refuse a key that waits for its cleanup, and a former root that ends before a new leaf.
+
+    Refuse DNS names that any root excludes, too: a proxy that trusts only this root would reject new leaves.
+    """
+    if (name := intent.configuration.key_name) and is_destroyed(name, state):
+        problem = f"{name.label} is being destroyed, because its root or CSR is gone"
+        raise InvalidConfig(str(Fault("KeyLabel", problem, "name another key, or leave it out to generate one")))
+    listed = (
+        pem
+        for root in state.roots
+        for pem in (root.pem, *(offered(state, root) if root.id != inspection.root_id else ()))
+    )
+    pems = dict.fromkeys(filter(None, (inspection.root_pem, *inspection.chain, *listed)))
+    for pem in pems:
+        if faults := dns_name_faults(pem, intent.configuration.effective.leaf_domains):
+            raise InvalidConfig(fault_text(faults))
+    require_claims_allowed(state, NameRules.of(intent.configuration.effective, pems))
+    former = state.root(intent.returns_to)
+    if former is not None and former.not_after < now + intent.configuration.effective.leaf_ttl:
+        expires = format_time(former.not_after)
+        raise InvalidConfig(f"the former root {former.id} expires at {expires}, before a leaf that is issued now")
+
+
+def _chain_warnings(state: CAState, new: Lineage, way: Bridge, now: int) -> list[str]:
+    """Warn of the powers of an external root, and of given certificates that have no use."""
+    found = []
+    if new.given:
+        found.append(
+            f"every other CA below the root {describe(new.root).subject} can issue the IDs of this mesh, and proxies will "
+            "accept them; use a root that signs only for this mesh"
+        )
+        found += strict_warnings(new.given, new.root)
+        ends, old = new.usable_until, state.active_root and lineage(state.active_root)
+        if ends < now + EXTERNAL_LEAD or (old and isinstance(way, SameRoot) and old.given and ends < old.usable_until):
+            found.append(f"this chain already ends at {format_time(ends)}; have the next one signed in time")
+    known = (*way.links, *(root.pem for root in state.roots))
+    unused = (each for each in new.links if not any(same_pem(each, other) for other in known))
+    return [*found, *(f"{named(load_certificate(each))} is not part of the chain, and is ignored" for each in unused)]
+
+
+def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]:
+    """Return the settings that need another intermediate if they change."""
+    if not configuration.settings.has_intermediate:
+        return ()
+    effective = configuration.effective
+    return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
+
+
+def _leaving_warnings(active: CARoot | None, stored: CAConfiguration, new: Lineage) -> tuple[str, ...]:
+    """Warn if an operator's root is replaced although the request has named no other one."""
+    if active is None or not stored.custody.own or new.custody.own or new.root_id == active.id:
+        return ()
+    successor = "the root of the provider" if new.root and new.custody.is_at_provider else "a generated root"
+    return (f"your own root {active.id} is replaced by {successor}",)
+
+
+def _custody_warnings(state: CAState, stored: CAConfiguration, new: Lineage) -> Iterator[str]:
+    """Warn of CA keys on the disks of the servers, where an operator may not expect them."""
+    if stored.custody.is_in_device and new.custody.top_key is Keeper.STATE:
+        yield "the next CA key is not in the device: the disks and backups of the servers hold it, sealed"
+    if new.custody.is_in_device and state.pending_key and not state.pending_key.key_name:
+        yield "the key of the waiting CSR is not in the device; to erase it, run: caserver connect ca csr -discard"
+
+
+def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -> tuple[str, ...]:
+    """Warn if ``AutoRotate`` would end the return to a former root."""
+    if (
+        former is None
+        or not former.custody.is_replaceable
+        or not wanted.effective.auto_rotate
+        or now < latest_rotation(former)
+    ):
+        return ()
+    remedy = "to keep it, run first: caserver connect ca update AutoRotate=false"
+    return (f"AutoRotate replaces this root at once, because a third of its lifetime or less is left; {remedy}",)

@@ -1,0 +1,171 @@
+"""Step 1 of a rotation: plan the change. This part describes it for people."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from caserver.common.text.quoting import first_few
+from caserver.pki.certificates import describe, format_time
+from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
+from caserver.server.authority.rotation.bridge import Bridge, CrossSign
+from caserver.server.authority.rotation.former_roots import distrust_steps
+from caserver.server.operations.ca import Effect, RootChange
+from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.settings.comparison import SettingChange, short_duration
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import CARoot, CAState, Effective
+from caserver.server.state.views.lineage import Lineage, lineage
+
+_PROVE = "Prove by TLS handshakes in memory that old and new proxies accept each other."
+_PROVE_NEW = "Prove by TLS handshakes in memory that proxies with the new root accept new leaves."
+
+
+def effects(
+    changed: Collection[SettingChange], wanted: CAConfiguration, next_rotation: int | None, now: int, *, window: int
+) -> tuple[str, ...]:
+    """Say what the changed settings do, or that they do nothing; ``next_rotation`` is that of ``AutoRotate``, if known."""
+    effective, direct = wanted.effective, not wanted.settings.has_intermediate
+    limit = effective.csr_max_per_second
+    texts = {
+        "LeafCertTTL": f"Leaves live {short_duration(effective.leaf_ttl)} from their next renewal on.",
+        "CSRMaxPerSecond": f"At most {limit:g} leaves are signed each second." if limit else "Signing has no limit.",
+        "CSRMaxConcurrent": "CSRMaxConcurrent has no effect while CSRMaxPerSecond is above 0." if limit else "",
+        "IntermediateCertTTL": "IntermediateCertTTL has no effect: the root signs leaves itself." if direct else "",
+        "LeafDNSNames": _names(effective, window),
+        "LeafCommonName": _subject(effective, window),
+        "RootCertTTL": "RootCertTTL applies to the next generated root.",
+        "AutoRotate": _rotations(wanted, next_rotation, now),
+        "RotationPeriod": _rotations(wanted, next_rotation, now)
+        if effective.auto_rotate
+        else "RotationPeriod has no effect without AutoRotate.",
+        "PrivateKeyType": "",
+        "PrivateKeyBits": "",
+    }
+    if wanted.custody.own:
+        texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root or CSR."
+    return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
+
+
+def _names(wanted: Effective, window: int) -> str:
+    names = ", ".join(map(template_of, wanted.leaf_domains))
+    return f"Leaves {f'get the DNS names {names}' if names else 'lose their DNS names'} within {window} s."
+
+
+def _subject(wanted: Effective, window: int) -> str:
+    change = (
+        f"get the subject CN={template_of(wanted.subject_domain)}" if wanted.subject_domain else "lose their subject"
+    )
+    return f"Leaves {change} within {window} s; those of agents before release 0.3.0 at their next renewal."
+
+
+def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[str]:
+    """Warn of the clients that lose a name, and of the services that cannot log in with another LeafCommonName."""
+    if lost := [template_of(each) for each in former.leaf_domains if each not in wanted.leaf_domains]:
+        yield f"clients that connect to {', '.join(lost)} refuse the new leaves, unless you grant that name"
+    if former.subject_domain == wanted.subject_domain:
+        return
+    if former.subject_domain:
+        yield f"servers that know their users as {template_of(former.subject_domain)} refuse the new leaves"
+    if not (domain := wanted.subject_domain):
+        return
+    services = {service for batch in unexpired(state.ledger, now) for service in batch.services}
+    if lacking := sorted(each for each in services if not common_name(each, domain)):
+        yield (
+            f"these services get no common name: {first_few(lacking)}; it needs a name of lower-case "
+            f"letters, digits and hyphens, with at most {COMMON_NAME_MAX - len(domain) - 1} characters"
+        )
+
+
+def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> str:
+    if not wanted.effective.auto_rotate:
+        return "The root is not replaced automatically."
+    if not wanted.custody.is_replaceable:
+        return "AutoRotate has no effect: only a root that caserver generated and keeps itself is replaced."
+    period = max(wanted.effective.rotation_period, 2 * wanted.effective.leaf_ttl)  # see ``rotation_at``
+    text = f"The root is replaced automatically every {short_duration(period)}"
+    if next_rotation is None:
+        return f"{text}."
+    next_at = f"next at {format_time(next_rotation)}" if next_rotation > now else "and now because it is older"
+    return f"{text}, {next_at}."
+
+
+def steps(
+    effect: Effect,
+    state: CAState,
+    wanted: CAConfiguration,
+    way: Bridge,
+    rotation: RootChange | None,
+    *,
+    window: int,
+    distrusted: CARoot | None = None,
+) -> tuple[str, ...]:
+    """List what the leader does, in this order; ``window`` is the seconds for the reissue of all leaves."""
+    if effect is Effect.STORE:
+        return "Store the settings.", *_reissue_step(state, wanted.effective, window)
+    if effect is Effect.RENEW and not wanted.settings.has_intermediate:
+        return (
+            _PROVE,
+            "Use the new certificate for all leaves from then on.",
+            f"Reissue all leaves within {window} s.",
+            "Destroy the former key, if it is another one and caserver has made it."
+            if wanted.custody.is_in_device
+            else "Erase the former key on all servers, if it is another one.",
+        )
+    if effect is Effect.RENEW:
+        return (
+            f"Create an intermediate in {wanted.provider.capitalize()}, below the same root.",
+            _PROVE,
+            "Use the new intermediate for all leaves from then on.",
+            f"Remove the former intermediate from {wanted.provider.capitalize()}.",
+        )
+    if rotation is None:
+        return ()
+    transition = _transition(state, way, rotation, distrust_steps(state, distrusted))
+    return (_root_step(wanted, rotation), *transition)
+
+
+def chain_effect(new: Lineage) -> Iterator[str]:
+    """Name the intermediate below an external root, if there is one."""
+    if new.given:
+        yield f"The intermediate is {describe(new.signer).subject}, until {format_time(new.usable_until)}."
+
+
+def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, ...]:
+    """Return the step that other DNS names need."""
+    if state.configuration is None or state.configuration.stored.effective.naming == wanted.naming:
+        return ()
+    return (f"Reissue all leaves within {window} s.",)
+
+
+def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
+    _, path = wanted.settings.root_setting
+    where = f" at {path} in {wanted.provider.capitalize()}" if path else ""
+    if rotation.to_root_id:
+        return f"Use the root {rotation.to_root_id}{where}."
+    if wanted.custody.own:
+        return f"Create a root for your {wanted.custody.key_setting}."
+    if wanted.custody.is_in_device:
+        where = " in the device"
+    return (
+        f"Generate a root with an {wanted.effective.private_key_type} {wanted.effective.private_key_bits} key{where}."
+    )
+
+
+def _transition(state: CAState, way: Bridge, rotation: RootChange, erasure: Sequence[str]) -> list[str]:
+    active, found = state.active_root, list[str]()
+    if active is None:
+        return found
+    if isinstance(way, CrossSign):
+        until = format_time(way.until)
+        found.append(
+            f"Cross-sign it with the old {'intermediate' if lineage(active).given else 'root'}, until {until}."
+        )
+    found += [
+        _PROVE if way.is_promised else _PROVE_NEW,
+        "Activate the new root on all servers at once.",
+        *erasure,
+        f"Reissue all leaves within {rotation.reissue_seconds} s.",
+    ]
+    if rotation.old_root_removed_at is not None:
+        found.append(f"Remove the old root after {format_time(rotation.old_root_removed_at)}, when no leaf needs it.")
+    return found

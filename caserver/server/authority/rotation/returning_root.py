@@ -1,0 +1,102 @@
+"""The return of a withdrawn external root. It is safe when every intermediate that the cluster held below it has expired.
+
+The leader's clock alone does not decide that. The new intermediate must begin after the last of them ends, so the clock
+of the root's owner agrees, and no verifier accepts both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from caserver.errors import InvalidConfig
+from caserver.pki.certificates import describe, format_time, load_certificate, uri_sans
+from caserver.server.state.machine.given_roots import given_roots
+from caserver.server.state.machine.removals import ROOTS_LEVEL, barred_roots
+from caserver.server.state.stored.model import BELOW_MAX, CAState, GivenRoot, RootID
+from caserver.server.state.views.held_keys import held_below, key_of
+
+_COMMAND = "caserver connect ca install-chain -allow-withdrawn-root"
+
+
+class Terms(Struct, frozen=True):
+    """The conditions for the return of one key."""
+
+    root_ids: tuple[RootID, ...]  # of its certificates
+    after: int  # expiry of the last intermediate
+    never: str  # why it cannot return; empty if it can
+
+
+def terms_of(state: CAState, root_pem: str, chain: Sequence[str] = ()) -> Terms:
+    """Return when a root may return with ``chain``. Chains below other roots count if they share a CA with it."""
+    key, given = key_of(root_pem), given_roots(state).values()
+    twins = [each for each in given if key_of(each.pem) == key]
+    keys = {key, *map(key_of, chain), *(key_of(pem) for each in twins for pem in each.below)}
+    related = [each for each in given if any(key_of(pem) in keys for pem in (each.pem, *each.below))]
+    held = {key_of(pem) for each in related for pem in held_below(each)}
+    held |= {key_of(each.pem) for each in related if each.had_key}
+    held |= {key_of(each.pem) for each in barred_roots(state).values() if not each.below}
+    ends = (describe(pem).not_after for each in related for pem in each.below if key_of(pem) in held)
+    never = ""
+    if key in held:
+        never = "this cluster or its provider has held the key of the root itself"
+    elif any(_may_have_been_own(state, each) for each in twins):
+        never = "the root names this trust domain, so the cluster may have held its key before cluster level 3"
+    elif any(each.is_cut for each in related):
+        never = f"before level 3, the cluster remembered only {BELOW_MAX} of the certificates below it"
+    return Terms(tuple(each.id for each in twins), max(ends, default=0), never)
+
+
+def _may_have_been_own(state: CAState, root: GivenRoot) -> bool:
+    is_from_level_2 = not held_below(root) <= {*root.held}
+    return is_from_level_2 and f"spiffe://{state.trust_domain}" in uri_sans(load_certificate(root.pem))
+
+
+def way_to_return(state: CAState, root_pem: str, chain: Sequence[str] = ()) -> str:
+    """Say from when and how a barred root may return, or why it cannot."""
+    terms = terms_of(state, root_pem, chain)
+    if terms.never:
+        return f"it never returns, because {terms.never}"
+    upgrade = f" at cluster level {ROOTS_LEVEL}" if state.level < ROOTS_LEVEL else ""
+    return (
+        f"it may return after {format_time(terms.after)}, when every intermediate that this cluster held below it has "
+        f"expired. If the key of the root is safe, have a new CSR signed after that time, and run{upgrade}: {_COMMAND}"
+    )
+
+
+def is_barred(state: CAState, root_pem: str) -> bool:
+    """Return whether any certificate with the key of this root is distrusted or withdrawn."""
+    return any(key_of(each.pem) == key_of(root_pem) for each in barred_roots(state).values())
+
+
+def returning_roots(state: CAState, root_pem: str | None, chain: Sequence[str], now: int) -> tuple[RootID, ...]:
+    """Return the roots whose bar ends with this chain; none if its root is not barred. InvalidConfig if it must stay."""
+    if root_pem is None or not chain or not is_barred(state, root_pem):
+        return ()
+    terms, name = terms_of(state, root_pem, chain), f"the root {describe(root_pem).id}"
+    if terms.never or now <= terms.after:
+        raise InvalidConfig(f"{name} is barred; {way_to_return(state, root_pem, chain)}")
+    for root in (each for each in state.roots if each.id in terms.root_ids and each.distrusted_at is not None):
+        raise InvalidConfig(f"{name} is distrusted and still listed; run first: caserver connect ca withdraw {root.id}")
+    if (begins := describe(chain[0]).not_before) <= terms.after:
+        raise InvalidConfig(
+            f"the new intermediate begins at {format_time(begins)}, but a former one below {name} is valid until "
+            f"{format_time(terms.after)}; check the clocks of the servers, and have the CSR signed with a later NotBefore"
+        )
+    return terms.root_ids
+
+
+def return_warnings(state: CAState, root_pem: str, chain: Sequence[str]) -> tuple[str, ...]:
+    """Say what the cluster cannot check about a return."""
+    root_id, after = describe(root_pem).id, format_time(terms_of(state, root_pem, chain).after)
+    unchecked = (
+        f"the withdrawn root {root_id} returns; the intermediates that this cluster remembers below it ended by {after}, "
+        "and their keys stay barred. Its owner must confirm that the key of the root never left its care, and that every "
+        "other certificate for this mesh has expired, also one that was never installed"
+    )
+    older = (
+        "workload agents and Python clients of release 0.2.0 that saw the withdrawal refuse this root, and get no new "
+        "leaf; upgrade them first, or give a new certificate for the key of the root"
+    )
+    return (unchecked, older) if root_id in barred_roots(state) else (unchecked,)

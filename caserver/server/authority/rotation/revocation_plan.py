@@ -1,0 +1,246 @@
+"""Plans a revocation: what a name means, which roots can go, and what the revocation cannot end. Pure functions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from caserver.common.text.quoting import first_few
+from caserver.errors import Conflict, InvalidRequest, NotFound
+from caserver.pki.certificates import format_time
+from caserver.pki.granted_names import is_address
+from caserver.server.authority.rotation.cross_signers import leaving
+from caserver.server.authority.rotation.revocation_progress import Verdict
+from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.machine.join_groups import open_join_tokens, same_group
+from caserver.server.state.machine.removals import removals_of
+from caserver.server.state.machine.revocation import is_unfinished, latest_deletions, revoked_roots
+from caserver.server.state.settings.comparison import short_duration
+from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
+from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
+from caserver.server.state.views.contacts import successors
+from caserver.server.state.views.holders import AFTER_RESTORE, Census
+from caserver.server.state.views.hosts import find_host, host_title
+from caserver.server.state.views.lifecycle import is_replaceable
+from caserver.server.state.views.partner_views import READERS, revocation_warnings
+from caserver.server.state.views.reported import RevocationStep
+
+_SHOWN_MAX = 64  # characters of an unknown name
+_BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+_AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
+REPEATED = (
+    "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
+    "again, run the command once more after it has finished"
+)
+_OPEN = "connections that are open stay open; restart the services that the thief may have called"
+_UNSEEN = (
+    "an older host whose agent does not run, and any other holder that cannot report, may keep the old roots unnoticed"
+)
+_AT_START = (
+    "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
+    "ones until you restart them, unless exec_roots does that"
+)
+
+
+def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
+    """Return the identity that a request names; None if it repeats the latest revocation. InvalidRequest if it is unknown.
+
+    An unfinished revocation keeps its name, although a new host may have taken it. A finished one begins again after a
+    further deletion: the name may mean that host, whose name the state has forgotten.
+    """
+    former = repeated(state, wanted)
+    if former and is_unfinished(state):
+        return None
+    covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
+    try:
+        found = _known(state, wanted, now)
+    except InvalidRequest:
+        if former is None:
+            raise
+        return None if covers_all else former
+    is_gone = found.kind in {"host", "token"} and not (state.acl.host(found.id) or found.id in state.acl.tokens)
+    return None if former and is_gone and covers_all else found
+
+
+def repeated(state: CAState, wanted: Stolen) -> Stolen | None:
+    """Return the identity in the latest revocation that a request names."""
+    latest = state.revocation.stolen if state.revocation else ()
+    return next((each for each in latest if _is_named(each, wanted)), None)
+
+
+def _is_named(stolen: Stolen, wanted: Stolen) -> bool:
+    names = {stolen.id, stolen.name.lower() or stolen.id}
+    return stolen.kind == wanted.kind and (wanted.id.lower() if wanted.kind == "host" else wanted.id) in names
+
+
+def _known(state: CAState, wanted: Stolen, now: int) -> Stolen:
+    name, removals = wanted.id, removals_of(state)
+    if wanted.kind == "host" and not (name in removals.hosts and state.acl.host(name) is None):
+        return _joined_host(state, name)
+    if wanted.kind == "host" and any(each.joined_with == name for each in state.acl.hosts.values()):
+        raise InvalidRequest("this was a join token; revoke each of its stolen hosts: see `caserver acl host list`")
+    if wanted.kind == "token" and name not in state.acl.tokens and name not in (removals.tokens or ()):
+        raise InvalidRequest(f"no token has this accessor ID; see `caserver acl token list`; {_BY_SERVICE}")
+    if wanted.kind == "service" and not _is_service(state, name, now):
+        fault = f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver connect ca leaves`'
+        raise InvalidRequest(f"{fault}. {_AFTER_RESTORE}" if state.restored_index else fault)
+    return wanted
+
+
+def _joined_host(state: CAState, name: str) -> Stolen:
+    try:
+        host = find_host(state.acl, name)
+    except NotFound as exc:
+        raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}") from exc
+    if host.expires_at is not None:
+        raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver acl host delete -id={host.id}")
+    return Stolen("host", host.id, host.name or "")
+
+
+def _is_service(state: CAState, name: str, now: int) -> bool:
+    """Return whether anything names a service. The ledger alone lacks leaves when it is full, or after a restore."""
+    return (
+        any(name in batch.services for batch in unexpired(state.ledger, now))
+        or any(name in host.services for host in state.acl.hosts.values())
+        or any(each.service == name for token in state.acl.tokens.values() for each in token.service_identities)
+    )
+
+
+def roots_to_revoke(state: CAState, stolen: Stolen, now: int, *, leave_root: bool) -> tuple[RootID, ...]:
+    """Return the roots that can leave the trust bundle. A stolen leaf may be under any root."""
+    kept = [root for root in state.roots if _must_stay(state, root)]
+    if stolen.kind != "all":
+        return tuple(root.id for root in state.roots if not any(each in kept for each in leaving(state, [root], now)))
+    if kept and not leave_root:
+        raise InvalidRequest(
+            f"this would give up the root {kept[0].id}, which caserver has not generated; nothing has changed. "
+            "To go on, add -leave-root; see `caserver help stolen-root`"
+        )
+    return tuple(root.id for root in state.roots)
+
+
+def _must_stay(state: CAState, root: CARoot) -> bool:
+    """Return whether only an operator may give up a root: others may trust it, and a withdrawal would bar it."""
+    if root.distrusted_at is not None or (state.revocation and root.id in state.revocation.compromised):
+        return False
+    return bool(root.below) or not root.custody.is_generated or (root.active and not is_replaceable(state))
+
+
+def roots_to_go(state: CAState, now: int) -> list[CARoot]:
+    """Return the roots that the unfinished revocation removes, latest first; Conflict if it would bar a given one."""
+    found = leaving(state, revoked_roots(state), now)
+    for root in (each for each in found if _must_stay(state, each)):
+        raise Conflict(
+            f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
+            f"it. Wait until the stolen leaves expire, or give it up with: caserver connect ca withdraw {root.id}"
+        )
+    return sorted(found, key=lambda root: -root.epoch)
+
+
+def limits(state: CAState, mode: ACLMode) -> list[str]:
+    """Say what the latest revocation cannot end."""
+    revocation, found = state.revocation, []
+    if not mode.enabled or mode.default_allow:
+        found.append("ACLs do not deny by default, so a thief who reaches a server gets new leaves without a token")
+    if revocation and revocation.valid_until:
+        found.append(
+            f"stolen leaves may work until {format_time(revocation.valid_until)}, because they can lead to a root that "
+            "caserver has not generated; to end them earlier, see `caserver help stolen-host`"
+        )
+    if revocation and state.jwt and state.jwt.settings and not revocation.compromised:
+        found.append(
+            f"JWT-SVIDs that the thief already has stay valid for up to {short_duration(state.jwt.settings.ttl)}"
+        )
+    return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
+
+
+def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> list[str]:
+    """Say what the holders cannot confirm."""
+    evidence = verdict.evidence
+    found = [_UNSEEN] if evidence.has_unseen or not evidence.has_reports else []
+    found += [_AT_START]
+    found += [AFTER_RESTORE] if census.restored.intersection(going) else []
+    found += [READERS] if verdict.has_readers else []
+    if evidence.taken_over and verdict.step is RevocationStep.WITHDRAW:  # until then, a replica may still report
+        found.append(
+            "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
+            f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"
+        )
+    if evidence.cut_off:
+        found.append(
+            f"these holders were cut off before, and may accept these stolen leaves, too: {first_few(evidence.cut_off)}"
+        )
+    return found
+
+
+def other_ways(state: CAState, stolen: Stolen) -> list[str]:
+    """Say how the thief may still get new leaves. ``state`` is that before the request."""
+    ending = open_join_tokens(state.acl, [stolen.id]) if stolen.kind == "host" else []
+    left = [each for each in open_join_tokens(state.acl, removals_of(state).hosts) if each not in ending]
+    return _own_ways(state, stolen) + [
+        f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
+        f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know"
+        for each in left
+    ]
+
+
+def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
+    token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
+    if stolen.kind == "service":
+        return [
+            "a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id",
+            (
+                "a program that sends its own CSR must make a new key; the servers cannot refuse a copied key whose leaf "
+                "came from Vault or an earlier release, or has left a full ledger"
+            ),
+        ]
+    if stolen.kind == "host":
+        found = _group_warnings(same_group(state.acl, stolen.id)) + _lost_names(state.acl.host(stolen.id))
+        # A machine can lie about its past, so the operator decides.
+        return found + [
+            f"this machine has joined before, and its former key still works; run also: caserver connect ca revoke -host={old}"
+            for old, new in sorted(successors(state.acl).items())
+            if new == stolen.id
+        ]
+    if token is not None and token.auth_method:
+        return [
+            (
+                f"the token comes from a login of {token.subject}. A thief who can log in again gets new leaves: "
+                "then revoke the host, or first change the binding rule and delete the other tokens of that login"
+            )
+        ]
+    if token is not None:
+        found = ["honest holders of this token get no new leaf; give them another token at once"]
+        if any(
+            grant.resource in {"acl", "operator"} and grant.access == WRITE for grant in _grants(state, token.policies)
+        ):
+            found.append(
+                "with this token, the thief may have made others or changed the CA; see `caserver help stolen-token`"
+            )
+        return found
+    return []
+
+
+def _lost_names(host: Host | None) -> list[str]:
+    if host is None or not host.claims:
+        return []
+    flags = (f"-{'ip' if is_address(each.name) else 'dns'}={each.service}={each.name}" for each in host.claims)
+    return [f"the names of the host end, too; give the join token of its replacement: {' '.join(sorted(flags))}"]
+
+
+def _group_warnings(group: list[Host]) -> list[str]:
+    found = [
+        f"the join token {host_title(each)} ends, too, because the thief may have it; create a new one for the group"
+        for each in group
+        if each.uses
+    ]
+    if others := len(group) - len(found):
+        found.append(
+            f"other hosts with the same join token: {others}. The thief may have joined some of them; "
+            "look for them with `caserver acl host list`, and revoke them, too"
+        )
+    return found
+
+
+def _grants(state: CAState, policies: tuple[str, ...]) -> list[Grant]:
+    return [grant for each in policies if each in state.acl.policies for grant in state.acl.policies[each].grants]

@@ -1,0 +1,87 @@
+"""Decides from the evidence whether a revocation may take its next step. Pure functions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from math import ceil
+
+from msgspec import Struct
+
+from caserver.common.text.quoting import first_few
+from caserver.server.state.stored.model import CAState, RootID
+from caserver.server.state.views.evidence import Evidence, Timing, add_partners, weigh
+from caserver.server.state.views.holders import Census
+from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
+from caserver.server.state.views.reissue import RENEW_WINDOW_MIN
+from caserver.server.state.views.reported import GRACE, Goal, RevocationStep
+
+_NAMED_MAX = 5  # services with unknown holders
+
+
+class Verdict(Struct, frozen=True):
+    """How far the holders are with the last step."""
+
+    step: RevocationStep
+    evidence: Evidence
+    unknown: str  # why further holders may be behind
+    seconds_left: int  # of the waits for holders that show nothing; or of the window, while some are behind
+    may_go_on: bool
+    has_readers: bool  # other programs fetch the SPIFFE bundle
+
+
+def judge(
+    state: CAState,
+    census: Census,
+    going: Sequence[RootID],
+    timing: Timing,
+    *,
+    force: bool,
+    delivered: Collection[str],
+) -> Verdict:
+    """Judge the holders while the roots in ``going`` leave the trust bundle, or after they have left.
+
+    Nothing that a holder reports can hold up ``force`` beyond the time that a healthy one gets.
+    """
+    goal = Goal.without(state, going)
+    evidence = weigh(state, census, goal, timing, going=going)
+    add_partners(evidence, state, goal, timing, delivered)
+    has_readers = census.is_bundle_read or evidence.serves_bundle
+    # After a start of the servers, holders that they have not heard yet need time to report.
+    starting = ceil(max(0.0, GRACE - census.running_for))
+    if starting and not census.awaits_reports:
+        starting = 0
+    if goal.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
+        may_end = not (starting or (evidence.moving_reporters if force else evidence.awaited))
+        return Verdict(goal.step, evidence, "", starting, may_end, has_readers)
+    unknown = _doubt(census, going)
+    waits: list[float] = [
+        polling_time(state),
+        POLLED_WITHIN if (census.is_bundle_read if force else has_readers) else 0,
+    ]
+    if unknown or evidence.has_unseen or not evidence.has_reports or _may_lack_holders(state, census, going):
+        waits += [RENEW_WINDOW_MIN, timing.window]
+    timer = max(starting, _left(state, max(waits), timing.now))
+    left = max(timer, _left(state, timing.window, timing.now) if evidence.behind else 0)
+    is_held_up = evidence.moving_reporters if force else evidence.behind or unknown
+    return Verdict(goal.step, evidence, unknown, left, not (timer or is_held_up), has_readers)
+
+
+def _may_lack_holders(state: CAState, census: Census, going: Sequence[RootID]) -> bool:
+    """Return whether an honest machine may be missing: one whose token was replaced counts as deleted until it calls."""
+    stolen = state.revocation.stolen if state.revocation else ()
+    deleted = {account for root_id in going for account in census.deleted_accounts.get(root_id, ())}
+    thieves = {f"host {each.id}" for each in stolen if each.kind == "host"}
+    return any(each.kind == "token" for each in stolen) or bool(
+        deleted - thieves or census.restored.intersection(going)
+    )
+
+
+def _left(state: CAState, seconds: float, now: int) -> int:
+    """Return how much of a time after the latest rotation is left."""
+    began = state.active_root.activated_at if state.active_root else 0
+    return ceil(max(0, began + seconds - now)) if began <= now + seconds else 0  # otherwise a clock was wrong
+
+
+def _doubt(census: Census, going: Sequence[RootID]) -> str:
+    services = sorted(name for name, leaves in census.unknown.items() if not leaves.keys().isdisjoint(going))
+    return census.doubt(going) + (f" (services: {first_few(services, _NAMED_MAX)})" if services else "")

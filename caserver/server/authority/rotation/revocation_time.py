@@ -1,0 +1,70 @@
+"""Foresees the waits of a revocation that would begin now, if all holders follow. Pure functions.
+
+``revocation_progress`` decides on the real waits; a test compares the two.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+
+from msgspec import Struct
+
+from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.stored.model import CAState, Stolen
+from caserver.server.state.views.evidence import Evidence
+from caserver.server.state.views.grants import settings_of
+from caserver.server.state.views.holders import Census
+from caserver.server.state.views.partner_views import (
+    CONFIRMED_WITHIN,
+    POLLED_WITHIN,
+    confirmed_by,
+    may_poll,
+    may_trust,
+    polling_time,
+)
+from caserver.server.state.views.reissue import RENEW_WINDOW_MIN, SIGNED_MAX, URGENT_SHARE, urgent_window
+
+SLOW = 60  # seconds for new leaves above which a higher signing limit is advised
+_LIMIT_STEP = 10  # leaves per second
+
+
+class RevocationTime(Struct, frozen=True):
+    """The waits that the servers know. Durations are seconds."""
+
+    leaves: int  # that are replaced
+    window: int  # in which that happens
+    first_step: int  # until the chains may be shortened
+    waits_for: str  # why that is longer than the window; empty if it is not
+    partners: int  # until partners have confirmed the withdrawal
+    file_partners: tuple[str, ...]  # an operator must give them a new file
+    better_limit: int  # a CSRMaxPerSecond that shortens a slow window; 0 if none is needed, or none helps
+
+
+def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: int, now: int) -> RevocationTime | None:
+    """Return the waits after the theft of a host; None if a revocation would keep the active root."""
+    active = state.active_root
+    if active is None or active.id not in roots_to_revoke(state, Stolen("host"), now, leave_root=False):
+        return None
+    window, partners = urgent_window(state, leaves), [*filter(may_trust, partners_of(state))]
+    is_blind = evidence.has_unseen or not evidence.has_reports or census.doubt() or census.restored
+    waits = {
+        "": window,
+        "partners": max(polling_time(state), RENEW_WINDOW_MIN if partners else 0),
+        "holders that cannot report": RENEW_WINDOW_MIN if is_blind else 0,
+        "readers of the bundle endpoint": POLLED_WITHIN if census.is_bundle_read or evidence.serves_bundle else 0,
+        "pods, unless you restart them": max([0, *(each.renewed_by - now for each in census.pods)]),
+    }
+    waits_for = max(waits, key=waits.__getitem__)
+    confirming = (POLLED_WITHIN if may_poll(each) else CONFIRMED_WITHIN for each in partners if confirmed_by(each))
+    needed = ceil(leaves / (URGENT_SHARE * RENEW_WINDOW_MIN) / _LIMIT_STEP) * _LIMIT_STEP
+    is_limited = window > SLOW and 0 < settings_of(state).csr_max_per_second < SIGNED_MAX
+    return RevocationTime(
+        leaves=leaves,
+        window=ceil(window),
+        first_step=ceil(waits[waits_for]),
+        waits_for=waits_for,
+        partners=max(confirming, default=0),
+        file_partners=tuple(each.trust_domain for each in partners if each.endpoint.profile == "file"),
+        better_limit=min(needed, int(SIGNED_MAX)) if is_limited else 0,
+    )

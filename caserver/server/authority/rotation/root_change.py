@@ -1,0 +1,152 @@
+"""Step 1 of a rotation: plan the change. This part forecasts the way from the active root to the next one.
+
+After the rotation, it describes the result in the same terms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from functools import partial
+
+from cryptography.hazmat.primitives.serialization import load_der_public_key
+from msgspec.structs import replace
+
+from caserver.pki.certificates import describe, load_certificate
+from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, path_between, same_authority
+from caserver.pki.keys import key_info
+from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
+from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
+from caserver.server.operations.ca import RootChange
+from caserver.server.providers.ports import Inspection
+from caserver.server.state.machine.expiry import kept_until
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.model import CARoot, CAState
+from caserver.server.state.views.lifecycle import linked_roots, listed_until, with_plausible_times
+from caserver.server.state.views.lineage import Lineage, lineage
+from caserver.server.state.views.links import NewChains, anchors_until, carried_during, in_one_path, oldest_first
+from caserver.server.state.views.pods import PodWait
+from caserver.server.state.views.reissue import reissue_time, renew_window
+
+
+def expected_root_change(
+    state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int, leaves: int
+) -> RootChange:
+    """Forecast the rotation to the root of ``wanted``, for which the provider found ``inspection``."""
+    at, active = datetime.fromtimestamp(now, UTC), state.active_root
+    new = inspection.lineage(wanted)
+    signer = root_key = _root_key_type(wanted, new, inspection.public_key)
+    carried = new_links(state, new.root, way, now)
+    cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
+    sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in (*new.given, *carried)]
+    if new.given:
+        signer = key_info(load_certificate(new.signer).public_key())
+    if new.made:
+        sizes.append(ca_bytes(_key_type(wanted), signer))
+        signer = _key_type(wanted)
+    return RootChange(
+        from_root_id="" if active is None else active.id,
+        to_root_id=new.root_id,
+        cross_signed=way.is_promised or _leads_to(active, new.root, carried, at),
+        chain_certificates=1 + len(sizes),
+        chain_bytes=leaf_bytes(signer) + sum(sizes),
+        leaves=leaves,
+        reissue_seconds=int(reissue_time(leaves, wanted.effective.csr_max_per_second)),
+        old_root_removed_at=_removed_at(state, new, way, carried, now),
+    )
+
+
+def _removed_at(state: CAState, new: Lineage, way: Bridge, carried: Sequence[str], now: int) -> int | None:
+    """Forecast ``listed_until`` of the active root."""
+    state = with_plausible_times(state, now)
+    active = state.active_root
+    if active is None or isinstance(way, SameRoot):
+        return None
+    linked = 0
+    if "" in carried and isinstance(way, CrossSign):
+        linked = way.until
+    elif new.root:
+        linked = min((describe(pem).not_after for pem in path_between(new.root, active.pem, carried)), default=0)
+    ends = (describe(pem).not_after for pem in (active.pem, new.root) if pem)
+    kept = kept_until(replace(active, active=False, rotated_out_at=now)) or 0
+    return max(kept, anchors_until(state, active), min(linked, *ends))
+
+
+def with_pods(change: RootChange, pods: PodWait) -> RootChange:
+    """Add the leaves of pods, which are replaced at their own times."""
+    return replace(change, leaves=change.leaves + pods.pods, reissue_seconds=max(change.reissue_seconds, pods.seconds))
+
+
+def completed_root_change(state: CAState, planned: RootChange | None, now: int, leaves: int) -> RootChange | None:
+    """Describe the latest rotation, which led to the active root; without its plan, from the former root with the last epoch."""
+    active = state.active_root
+    if active is None:
+        return None
+    former = state.former_root
+    if planned is not None:
+        former = state.root(planned.from_root_id)  # the same root if only its provider changed
+    at = datetime.fromtimestamp(now, UTC)
+    intermediates = NewChains(state, active).at(now)
+    signer = describe(lineage(active).issuer)
+    return RootChange(
+        from_root_id="" if former is None else former.id,
+        to_root_id=active.id,
+        cross_signed=_leads_to(former, active.pem, lineage(active).links, at),
+        chain_certificates=1 + len(intermediates),
+        chain_bytes=leaf_bytes((signer.key_type, signer.key_bits)) + sum(map(der_bytes, intermediates)),
+        leaves=leaves,
+        reissue_seconds=int(renew_window(state, leaves)),
+        old_root_removed_at=None if former is None else listed_until(state, now).get(former.id),
+    )
+
+
+def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
+    """Return the state with the shared settings of ``wanted``."""
+    if state.configuration is None:
+        return state
+    stored = replace(state.configuration.stored, effective=wanted.effective)
+    return replace(state, configuration=replace(state.configuration, stored=stored))
+
+
+def _root_key_type(wanted: CAConfiguration, new: Lineage, public_key: bytes) -> KeyType:
+    if new.root:
+        return describe(new.root).key_type, describe(new.root).key_bits
+    return key_info(load_der_public_key(public_key)) if public_key else _key_type(wanted)
+
+
+def _key_type(wanted: CAConfiguration) -> KeyType:
+    return wanted.effective.private_key_type, wanted.effective.private_key_bits
+
+
+def new_links(state: CAState, root_pem: str, way: Bridge, now: int, crossed: str = "") -> tuple[str, ...]:
+    """Return the links of leaves under a new root: those of the bridge, then the path of the active root.
+
+    ``crossed`` is the certificate that the signer of the bridge has made; it is blank in a plan.
+    """
+    signer, first = way.signer, (crossed,) if way.signer else way.links
+    active, returning = state.active_root, state.root(describe(root_pem).id if root_pem else "")
+    start = signer or (active.pem if active and first else root_pem)
+    if not start:
+        return ()
+    if signer and root_pem and _is_twin(root_pem, signer):
+        first = ()  # OpenSSL would take it for a root, and stop there
+    known = (*(lineage(active).above_signer if active else ()), *(lineage(returning).links if returning else ()))
+    # Leaves of a returning root keep their paths, also to roots that a new one would leave behind.
+    listed = oldest_first(state.roots if returning else linked_roots(state, now))
+    path = partial(in_one_path, start, listed=listed, came_from=returning.pem if returning else "")
+    rest = path([pem for pem in known if now in carried_during(state, pem)])
+    return (*first, *path(rest[: CROSS_SIGNED_MAX - len(first)]))
+
+
+def _is_twin(one: str, other: str) -> bool:
+    same_id = describe(one).signing_key_id == describe(other).signing_key_id
+    return same_id and same_authority(load_certificate(one), load_certificate(other))
+
+
+def _leads_to(former: CARoot | None, root_pem: str, carried: Sequence[str], at: datetime) -> bool:
+    """Return whether existing certificates lead from a root to the former one."""
+    if former is None or not root_pem:
+        return False
+    return same_authority(load_certificate(former.pem), load_certificate(root_pem)) or accepts(
+        former.pem, root_pem, [pem for pem in carried if pem.strip()], at
+    )

@@ -1,0 +1,190 @@
+"""Pending cleanups: intermediates and mounts that a former configuration left at its provider, and unused keys in a device.
+
+Rotations, renewals and aborted changes add a pending cleanup to the state. The leader retries it until it succeeds. A
+provider may be gone for good, and only an operator knows that: operators can list the cleanups and abandon one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import MappingProxyType
+
+import structlog
+from msgspec import structs
+from msgspec.structs import replace
+
+from caserver.common.backoff import RetryTimer
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.ca_keys import CAKeys
+from caserver.server.authority.exclusive_tasks import ExclusiveTasks
+from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
+from caserver.server.providers.ports import Leftovers
+from caserver.server.state.log import Log, commit, submit
+from caserver.server.state.machine.device_keys import keys_in_use
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.stored.commands import EndCleanup
+from caserver.server.state.stored.model import CAState, PendingCleanup
+from caserver.server.state.stored.results import Applied, Reason, Refused
+
+RETRY_MIN, RETRY_MAX = 60.0, 600.0  # seconds between two attempts
+TIMEOUT = 10.0  # seconds for one attempt, during which rotations wait
+
+_log = structlog.get_logger("caserver.authority.cleanups")
+
+
+class Cleanups:
+    """Attempts, lists and abandons pending cleanups."""
+
+    def __init__(self, log: Log, *, tasks: ExclusiveTasks, keys: CAKeys, clock: Clock) -> None:
+        self._log = log
+        self._tasks = tasks
+        self._keys = keys
+        self._clock = clock
+        self._backoffs: dict[str, RetryTimer] = {}  # of failed cleanups, by ID
+
+    @property
+    def problems(self) -> tuple[tuple[str, str], ...]:
+        """(code, reason) for each cleanup that failed."""
+        found = []
+        for cleanup in self._log.state.cleanups:
+            if error := self._error(cleanup):
+                remedy = f"to abandon it, run `caserver connect ca cleanup forget {cleanup.id}`"
+                found.append(("CleanupOwed", f"cleanup {cleanup.id} failed and will be retried: {error}; {remedy}"))
+        return tuple(found)
+
+    def begin_term(self) -> None:
+        """Forget failed attempts: a new leader tries all cleanups at once."""
+        self._backoffs.clear()
+
+    def pauses(self, state: CAState) -> dict[str, float]:
+        """Return the seconds until the next attempt, for each cleanup that waits after a failure."""
+        backoffs = {each.id: self._backoffs.get(each.id) for each in state.cleanups}
+        return {name: backoff.remaining for name, backoff in backoffs.items() if backoff and backoff.remaining > 0}
+
+    async def attempt(self, cleanup: PendingCleanup) -> bool:
+        """Attempt one cleanup, unless another task is running; return whether it is done."""
+        return not self._tasks.busy and await self._tasks.run(partial(self._attempt, cleanup), provider_timeout=TIMEOUT)
+
+    async def destroy_unused_keys(self) -> None:
+        """Attempt the cleanups of keys in a device, while the CA cannot start. Each failed start may leave a key."""
+        for cleanup in self._log.state.cleanups:
+            if cleanup.destroys and self._log.state.active_root is None:
+                with suppress(CaserverError):
+                    await self.attempt(cleanup)
+
+    async def read(self, _caller: Caller, _request: ReadCleanups) -> CleanupsRead:
+        """List all pending cleanups."""
+        await self._log.barrier()
+        state = self._log.state
+        return CleanupsRead(tuple(self._described(state, each) for each in state.cleanups))
+
+    async def abandon(self, caller: Caller, request: AbandonCleanup, *, admit: Callable[[], None]) -> Removed:
+        """Abandon one cleanup; NotFound if it is not pending.
+
+        ``admit`` checks the caller's permission again after the wait for other tasks.
+        """
+        return await self._tasks.run(partial(self._abandon, caller, request, admit))
+
+    async def _attempt(self, cleanup: PendingCleanup) -> bool:
+        state = self._log.state
+        if cleanup not in state.cleanups:
+            return True
+        try:
+            await self._tasks.at_provider(self._remove(state, cleanup))
+        except (CaserverError, Corrupt) as exc:
+            backoff = self._backoffs.setdefault(cleanup.id, RetryTimer(self._clock, RETRY_MIN, RETRY_MAX))
+            backoff.failed(str(exc))
+            _log.warning("cleanup failed, it will be retried", id=cleanup.id, error=str(exc))
+            return False
+        self._backoffs.pop(cleanup.id, None)
+        await commit(self._log, EndCleanup(at=epoch_seconds(self._clock), root_id=cleanup.root_id, epoch=cleanup.epoch))
+        _log.info("cleanup done", id=cleanup.id)
+        return True
+
+    async def _remove(self, state: CAState, cleanup: PendingCleanup) -> None:
+        if name := cleanup.destroys:
+            if name.label in keys_in_use(state):  # a backup may have its cleanup while the cluster uses it
+                return
+            if await self._keys.device(name).destroy(name):
+                _log.info("CA key destroyed", key=name.label)
+            else:
+                _log.warning("the CA key to destroy is not in the device; look for it in other ones", key=name.label)
+            return
+        former, provider = self._keys.configuration(cleanup.configuration), self._keys.cleanup(cleanup.configuration)
+        if provider is None:
+            return
+        active = state.active_root
+        keep = None if active is None else MappingProxyType(dict(active.backend))
+        remove = partial(provider.remove, cluster_id=state.cluster_id or "", epoch=cleanup.epoch, keep=keep)
+        try:
+            await remove(former)
+        except (ProviderRefused, InvalidConfig):
+            # The old credentials may have expired. Those in force work, too, if they are for the same server.
+            renewed = self._with_present_credentials(state, former)
+            if renewed is None:
+                raise
+            await remove(renewed)
+
+    def _with_present_credentials(self, state: CAState, former: CAConfiguration) -> CAConfiguration | None:
+        if state.configuration is None or state.configuration.stored.provider != former.provider:
+            return None
+        present = self._keys.configuration(state.configuration.stored)
+        settings = former.settings.with_credentials_of(present.settings)
+        return None if settings is None else replace(former, settings=settings)
+
+    async def _abandon(self, caller: Caller, request: AbandonCleanup, admit: Callable[[], None]) -> Removed:
+        state = self._log.state
+        done = state.requests.get(caller.request_id)
+        if done is not None:
+            return Removed(done.index)
+        admit()
+        cleanup = next((each for each in state.cleanups if each.id == request.cleanup_id), None)
+        if cleanup is None:
+            raise NotFound(
+                f'no cleanup "{request.cleanup_id[:64]}" is pending: it was done, was abandoned or never existed; '
+                "`caserver connect ca cleanup list` shows the pending ones"
+            )
+        described = self._described(state, cleanup)
+        command = EndCleanup(
+            at=epoch_seconds(self._clock), root_id=cleanup.root_id, epoch=cleanup.epoch, request_id=caller.request_id
+        )
+        match await submit(self._log, command):
+            case Applied(index=index):
+                _log.warning("cleanup abandoned", **structs.asdict(described), source=caller.source, index=index)
+                return Removed(index)
+            case Refused(reason=Reason.DUPLICATE_REQUEST, record=record) if record is not None:
+                return Removed(record.index)
+            case Refused(detail=detail):
+                raise NotFound(f"the cleanup is not pending any more: {detail}")
+
+    def _described(self, state: CAState, cleanup: PendingCleanup) -> CleanupDetails:
+        found = self._leftovers(state, cleanup) or Leftovers("", "", "", ())
+        return CleanupDetails(
+            id=cleanup.id,
+            provider=cleanup.configuration.provider,
+            address=found.address,
+            namespace=found.namespace,
+            path=found.path,
+            left=found.objects,
+            not_before=cleanup.not_before,
+            reason=self._error(cleanup),
+        )
+
+    def _leftovers(self, state: CAState, cleanup: PendingCleanup) -> Leftovers | None:
+        if cleanup.destroys:
+            return Leftovers("", "", "", (f"key {cleanup.destroys.label}",))
+        try:
+            configuration = self._keys.configuration(cleanup.configuration)
+        except (CaserverError, Corrupt):
+            return None  # attempts fail for the same reason, which is shown
+        if (provider := self._keys.cleanup(cleanup.configuration)) is None:
+            return None
+        return provider.leftovers(configuration, cluster_id=state.cluster_id or "", epoch=cleanup.epoch)
+
+    def _error(self, cleanup: PendingCleanup) -> str:
+        backoff = self._backoffs.get(cleanup.id)
+        return "" if backoff is None else backoff.error

@@ -1,0 +1,353 @@
+"""Builds a server from its parts.
+
+The agent passes the disk, the sockets and the clock of the machine. The simulator and the tests pass their own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any
+
+from msgspec import Struct
+
+from caserver.common.environment import Clock, Entropy, Workers
+from caserver.server.acl.bootstrap_secret import BootstrapSecret
+from caserver.server.acl.gate import Gate, TokenHasher
+from caserver.server.acl.permissions import Caller
+from caserver.server.acl.refusals import Refusal, Refusals, log_refusal
+from caserver.server.api.call import BlockedQueries, LocalIndex, NodeView
+from caserver.server.api.documents.agent import Reloaded
+from caserver.server.api.freshness import confirm
+from caserver.server.api.metrics import Telemetry
+from caserver.server.audit.audit import Audit, Execute
+from caserver.server.audit.recent import RecentEvents
+from caserver.server.audit.trail import Trail
+from caserver.server.authority.access.acl_writes import ACLWrites
+from caserver.server.authority.access.hosts import Hosts
+from caserver.server.authority.access.key_sets import KeySets
+from caserver.server.authority.access.limits import size_problems
+from caserver.server.authority.access.logins import Logins
+from caserver.server.authority.access.tokens import ResetFile, Tokens
+from caserver.server.authority.authority import Authority
+from caserver.server.authority.cluster_servers import ClusterServers
+from caserver.server.authority.dispatch import Dispatcher
+from caserver.server.authority.federation.endpoints import Download, over_network
+from caserver.server.authority.grants.claims import Omissions
+from caserver.server.authority.key_reach import KeyReach
+from caserver.server.authority.leaves.checks import Checker
+from caserver.server.authority.upkeep.forecast import https_certificate, own_https_certificate
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.acl_upkeep import ACLUpkeep
+from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
+from caserver.server.daemon.backup_schedule import BackupSchedule
+from caserver.server.daemon.health import Health, Problem, Validity, trust_problems
+from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.gate import NodeGate
+from caserver.server.node.inventory import Inventory
+from caserver.server.node.leaf_cache import LeafCache
+from caserver.server.node.leaf_requests import LeafRequests
+from caserver.server.node.overload import Overload
+from caserver.server.node.receipts import Receipts
+from caserver.server.node.snapshots import PIECE, Backups
+from caserver.server.node.survey import Surveyor
+from caserver.server.node.to_leader import Hop, LeaderClient
+from caserver.server.operations.ca import Expiry, LeavesSigned
+from caserver.server.operations.jwts import JWTSigned
+from caserver.server.operations.request import Answer, Request
+from caserver.server.providers.ports import Providers
+from caserver.server.state.log import Log, Raft
+from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.state.views.key_change import KeyHistory
+from caserver.server.state.views.lifecycle import status_facts
+
+
+class Server(Struct, frozen=True):
+    """A server whose background work has not started yet."""
+
+    node: NodeView  # for the HTTP API
+    gate: Gate
+    tokens: Tokens
+    authority: Authority
+    dispatcher: Dispatcher
+    execute: Execute  # runs requests of other servers while this one leads
+    background: Mapping[str, Callable[[], Awaitable[None]]]  # must run as long as the server does, by name
+    backup_schedule: BackupSchedule
+    backup_guard: BackupGuard  # with ``own_backups``, the CA starts after its verdict
+
+
+def assemble(
+    settings: Callable[[], AgentConfig],
+    *,
+    log: Log,
+    raft: Raft,
+    hop: Hop,
+    keyring: Keyring,
+    providers: Providers,
+    initial: CAConfiguration | None,
+    clock: Clock,
+    entropy: Entropy,
+    workers: Workers,
+    secret: BootstrapSecret | None,
+    reset: ResetFile,
+    reload: Callable[[], Awaitable[Reloaded]],
+    certificate: Callable[[], Validity | None] = lambda: None,
+    https_fault: Callable[[], str] = str,
+    key_history: Callable[[], KeyHistory] = KeyHistory,
+    trail: Trail | None = None,
+    backup_disk: Workers | None = None,
+    own_backups: OwnBackups | None = None,
+    checker: Checker | None = None,
+    leader_type: type[LeaderClient] = LeaderClient,
+    snapshot_piece: int = PIECE,
+    download: Download = over_network,
+) -> Server:
+    """Build a server from the settings in force and the given parts.
+
+    ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
+    ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
+    ``https_fault`` why its files are not in force. ``download`` reaches the endpoints of partners.
+    """
+    config, omissions = settings(), Omissions()
+
+    def report(refusal: Refusal, count: int) -> None:
+        log_refusal(refusal, count)
+        audit.refused(refusal, count)
+
+    def problems() -> tuple[Problem, ...]:
+        https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
+        stored = (*schedule.problems(), *size_problems(log.state.acl), *omissions.problems(log.state))
+        return (*trust_problems(log.state), *authority.degraded, *reach.problems, *audit.degraded, *stored, *https)
+
+    def certificates() -> tuple[Expiry, ...]:
+        if (validity := certificate()) is None:
+            return ()
+        begin, end = (int(each.timestamp()) for each in validity)
+        expiry = own_https_certificate if settings().auto_tls else https_certificate
+        return (expiry(config.node_name, begin, end),)
+
+    def expiries() -> tuple[Expiry, ...]:
+        return (*authority.expiries, *certificates())
+
+    async def confirmed_snapshot() -> list[bytes]:
+        await confirm(node, consistent=True)
+        guard.require()
+        return await backups.save(log.state)
+
+    guard = BackupGuard(
+        log, own_backups or {}, confirm=lambda: confirm(node, consistent=True), keyring=keyring, clock=clock
+    )
+    schedule = BackupSchedule(
+        log, confirmed_snapshot, keyring=keyring, clock=clock, disk=backup_disk or workers, trail=trail
+    )
+    hasher, refusals = TokenHasher(keyring), Refusals(clock, report)
+    gate = Gate(
+        log,
+        settings=lambda: settings().acl,
+        hasher=hasher,
+        refusals=refusals,
+        clock=clock,
+        datacenter=config.datacenter,
+    )
+    recent = RecentEvents(clock, server=config.node_name)
+    audit = Audit(trail, recent=recent, accessor=gate.accessor, keyring=keyring)
+    audited_log = audit.of_log(log)
+    writes = ACLWrites(audited_log, gate=gate, clock=clock)
+    tokens = Tokens(
+        audited_log,
+        gate=gate,
+        settings=lambda: settings().acl,
+        hasher=hasher,
+        secret=secret,
+        reset=reset,
+        writes=writes,
+        entropy=entropy,
+        workers=workers,
+    )
+    key_sets = KeySets(log, clock=clock)
+    logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
+    receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy, may_sign=gate.may_sign)
+    reach = KeyReach(
+        log,
+        providers=providers,
+        ask=lambda server, check: leader.ask(server, Caller(source=config.node_name), check),
+        transfer=raft.transfer_leadership,
+        may_lead=lambda: authority.clock_guard.fault() is None and not (trail and trail.blocks),
+        clock=clock,
+    )
+    authority: Authority = Authority(
+        audited_log,
+        providers=providers,
+        keyring=keyring,
+        clock=clock,
+        entropy=entropy,
+        workers=workers,
+        datacenter=config.datacenter,
+        initial=initial,
+        gate=gate,
+        tokens=tokens,
+        census=receipts.census,
+        reissued=receipts.reissued,
+        pod_leaves=receipts.pod_leaves,
+        withheld=receipts.note_withheld,
+        checker=checker,
+        reach=reach,
+        download=download,
+    )
+    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard)
+    cluster_servers = ClusterServers(
+        log,
+        raft=raft,
+        clock=clock,
+        problems=lambda: (*problems(), *authority.problems_of_others(named=True)),
+        certificates=certificates,
+        record=audit.changed_by_caller,
+    )
+    handlers = {
+        **authority.handlers,
+        **tokens.handlers,
+        **logins.handlers,
+        **hosts.handlers,
+        **cluster_servers.handlers,
+        **recent.handlers,
+        **receipts.handlers,
+        **schedule.handlers,
+        **reach.handlers,
+    }
+    dispatcher = Dispatcher(log, handlers=handlers, gate=gate)
+    execute = guard.of_leader(audit.of_leader(dispatcher.execute))
+    leader: LeaderClient = leader_type(
+        log,
+        execute=execute,
+        hop=hop,
+        clock=clock,
+        entropy=entropy,
+        hold_timeout=config.rpc_hold_timeout,
+    )
+    node_gate = NodeGate(gate, log, leader, clock=clock, down_deny=config.acl.down_deny)
+    overload = Overload(clock, accessor=gate.account, has_leader=lambda: log.leadership.leader is not None)
+    inventory, surveyor = Inventory(log, clock), Surveyor(log, receipts, clock)
+    leaf_requests = LeafRequests(
+        log,
+        leader,
+        overload=overload,
+        clock=clock,
+        entropy=entropy,
+        datacenter=config.datacenter,
+        hold_timeout=config.rpc_hold_timeout,
+    )
+    leaf_cache = LeafCache(
+        log,
+        leaf_requests,
+        gate=node_gate,
+        receipts=receipts,
+        clock=clock,
+        entropy=entropy,
+        datacenter=config.datacenter,
+        max_entries=config.limits.leaf_cache_max,
+        clock_fault=authority.clock_guard.fault,
+        delivering=audit.delivering,
+        delivered=audit.delivered,
+    )
+    upkeep = ACLUpkeep(
+        log,
+        leader,
+        settings=lambda: settings().acl,
+        secret=secret,
+        data_dir=config.data_dir,
+        clock=clock,
+        workers=workers,
+    )
+    health = Health(
+        log,
+        raft,
+        clock=clock,
+        keyring=keyring,
+        certificate=certificate,
+        problems=lambda: (*problems(), *upkeep.problems, *authority.problems_of_others(named=False)),
+        expiries=expiries,
+        misunderstanding=lambda: leader.misunderstanding,
+        needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,
+    )
+    backups = Backups(
+        log,
+        leader,
+        keyring=keyring,
+        clock=clock,
+        entropy=entropy,
+        workers=workers,
+        servers=lambda: {name: node.cluster.raft_address(name) for name in log.leadership.servers},
+        piece=snapshot_piece,
+    )
+    requests: Counter[tuple[str, str, int]] = Counter()
+    blocked = BlockedQueries(config.limits.http_max_blocked_queries)
+    telemetry = Telemetry(
+        log=log,
+        raft=raft,
+        clock=clock,
+        dispatcher=dispatcher,
+        requests=requests,
+        leaf_cache=leaf_cache,
+        blocked=lambda: blocked.count,
+        token_expires_at=lambda: authority.token_expires_at,
+        ready=health.readiness,
+        expiring=health.expiring,
+        audited=lambda: audit.seq,
+        backup_age=schedule.age,
+        surveyor=surveyor,
+        tls_end=lambda: None if (validity := certificate()) is None else validity[1],
+    )
+    node: NodeView = NodeView(
+        log=log,
+        leader=leader,
+        leaf_cache=leaf_cache,
+        leaf_requests=leaf_requests,
+        overload=overload,
+        inventory=inventory,
+        receipts=receipts,
+        surveyor=surveyor,
+        status_index=LocalIndex(lambda *now: (status_facts(*now), surveyor.edition)),
+        gate=node_gate,
+        clock=clock,
+        entropy=entropy,
+        node_name=config.node_name,
+        https_ca=HttpsCA(keyring),
+        key_history=key_history,
+        settings=settings,
+        reload=reload,
+        ready=health.readiness,
+        certificates=certificates,
+        expiries=expiries,
+        raft=raft,
+        backups=backups,
+        telemetry=telemetry,
+        blocked=blocked,
+        requests=requests,
+    )
+    background = {
+        "authority": guard.before(authority.run),
+        "ACL upkeep": upkeep.run,
+        "leaf cache": leaf_cache.run,
+        "receipts": receipts.run,
+        "backups": schedule.run,
+        "keys of auth methods": key_sets.run,
+        "count of refusals": refusals.run,
+        "leader watch": health.watch_leader,
+        "list watch": health.watch_list,
+        "expiry watch": health.watch_expiry,
+        "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
+        "key watch": reach.run,
+        "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
+    }
+    for_peer = partial(_for_peer, execute, log, raft)
+    return Server(node, gate, tokens, authority, dispatcher, for_peer, background, schedule, guard)
+
+
+async def _for_peer(execute: Execute, log: Log, raft: Raft, caller: Caller, request: Request[Any]) -> Answer:
+    """Execute the request of another server, which may then wait for the index in the answer."""
+    answer = await execute(caller, request)
+    if not isinstance(answer, LeavesSigned | JWTSigned):
+        raft.announce(log.state.index)
+    return answer

@@ -1,0 +1,190 @@
+"""Writes a backup whenever one is due, and reports when that fails. Every server does so on its own.
+
+A backup is due after the interval, and at once after a change of the essentials. Any other decision causes an *interim*
+backup. Those are limited in number, and the next backup replaces each, so they push out no history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import structlog
+
+from caserver.common.backoff import RetryTimer
+from caserver.common.environment import Clock, Workers, first
+from caserver.errors import CaserverError
+from caserver.pki.certificates import format_time
+from caserver.server.acl.gate import TokenHasher
+from caserver.server.acl.permissions import Caller
+from caserver.server.audit.trail import Trail
+from caserver.server.config.snapshot_settings import SnapshotSettings
+from caserver.server.daemon.health import Problem
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
+from caserver.server.operations.cluster import BackupsRead, ReadBackups
+from caserver.server.operations.table import Handlers
+from caserver.server.state.log import Log
+from caserver.server.state.views.decisions import access_sum, decisions
+
+T = TypeVar("T")
+
+CHECK = 0.5  # seconds between two checks whether a backup is due
+RETRY_MAX = 60.0  # seconds between two attempts, unless the interval is shorter
+HANGS_AFTER = (10.0, 120.0)  # seconds; a step may take one interval, within these bounds
+INTERIM_EVERY = 60.0  # seconds between two interim backups, on average
+INTERIM_BURST = 5  # further interim backups without a pause
+SUMMED_PER_SECOND = 5000  # tokens and hosts that are compared with the last backup, on average
+LARGE = 0.75  # share of the size limit of a restore from which a warning is shown
+
+_log = structlog.get_logger("caserver.agent")
+
+
+class BackupSchedule:
+    """The automatic backups of one server."""
+
+    def __init__(
+        self,
+        log: Log,
+        save: Callable[[], Awaitable[list[bytes]]],
+        *,
+        keyring: Keyring,
+        clock: Clock,
+        disk: Workers,
+        trail: Trail | None,
+    ) -> None:
+        """``save`` returns a snapshot of a state that a quorum confirmed. Calls on ``disk`` may never return."""
+        self._log = log
+        self._save = save
+        self._keyring = keyring
+        self._clock = clock
+        self._disk = disk
+        self._trail = trail
+        self._hasher = TokenHasher(keyring)
+        self._settings = SnapshotSettings()
+        self._moved = asyncio.Event()
+        self._retry = RetryTimer(clock, CHECK, RETRY_MAX)
+        self._files: BackupFiles | None = None
+        self._last: Backup | None = None
+        self._last_at = 0.0  # monotonic
+        self._regular: tuple[Backup, float] | None = None  # the last one that is not interim, with ``_last_at``
+        self._interim_at = float("-inf")  # monotonic; from then on, an interim backup is allowed
+        self._sum = ((-1, 0), 0)  # version of the ACLs, and their ``access_sum``
+        self._sum_at = float("-inf")  # monotonic; from then on, it may be computed again
+        self._fault = ""
+        self.handlers: Handlers = {ReadBackups: self._read}
+
+    def configure(self, settings: SnapshotSettings) -> None:
+        """Put ``settings`` into force, and retry a failed backup at once."""
+        if settings.dir != self._settings.dir:
+            self._moved.set()
+        self._settings = settings
+        self._retry = RetryTimer(self._clock, CHECK, min(RETRY_MAX, settings.interval))
+
+    def age(self) -> float | None:
+        """Return the seconds since the last good backup; None if none is known."""
+        return None if self._last is None else self._age(self._last, self._last_at)
+
+    def problems(self) -> tuple[Problem, ...]:
+        """Return code and reason of each problem. Reasons name the server, because the others show them, too."""
+        found, last, server = list[Problem](), self._last, self._log.leadership.node
+        if self._fault:
+            since = f"its last good one is from {format_time(last.at)}" if last else "it knows no good one"
+            found.append(("BackupOverdue", f"{server} cannot write a backup, and {since}: {self._fault}"))
+        if last is not None and last.fullness >= LARGE:
+            reason = f"the backup of {server} has {last.fullness:.0%} of the size that a restore accepts"
+            found.append(("BackupNearLimit", reason))
+        return tuple(found)
+
+    async def run(self) -> None:
+        """Write backups until cancelled. Another directory starts afresh, also if the former one hangs."""
+        while True:
+            self._moved.clear()
+            self._files, self._last, self._fault = None, None, ""
+            directory = self._settings.dir
+            await (self._moved.wait() if directory is None else first(self._moved.wait(), self._keep(directory)))
+
+    def _age(self, backup: Backup, monotonic: float) -> float:
+        # The wall clock may be set back, and the monotonic one stops while the machine is suspended.
+        return max(self._clock.monotonic() - monotonic, (self._clock.now() - backup.at).total_seconds())
+
+    async def _read(self, _caller: Caller, _request: ReadBackups) -> BackupsRead:
+        return BackupsRead(self.problems())
+
+    async def _keep(self, directory: Path) -> None:
+        while True:
+            if self._log.state.active_root is not None and not self._retry.remaining:
+                try:
+                    await self._write_if_due(directory)
+                except (CaserverError, OSError) as exc:
+                    self._fail(f"{directory}: {exc.strerror}" if isinstance(exc, OSError) else str(exc))
+                else:
+                    self._fault = ""
+                    self._retry.reset()
+            await self._clock.sleep(CHECK)
+
+    async def _write_if_due(self, directory: Path) -> None:
+        files, disk = self._files_in(directory), f"the disk of {directory}, which may hang"
+        if files != self._files:
+            self._last = self._regular = None
+            self._note(await self._watched(self._disk.run(files.newest), disk), is_interim=False)
+            self._files = files
+        current = self._last and self._last.essentials == essentials(self._log.state, self._keyring.key_ids[0])
+        is_interim = bool(current and self._regular and self._age(*self._regular) < self._settings.interval)
+        if is_interim and not self._is_interim_due():
+            return
+        pieces = await self._watched(self._save(), "a majority to confirm the state, and for its snapshot")
+        if files != self._files_in(directory):  # a restore has just brought another CA
+            return
+        add = partial(files.add, replaces=self._regular is not None and self._last is not self._regular[0])
+        adding = self._disk.run(add, pieces, self._clock.now(), self._settings.retain, self._last)
+        backup = await self._watched(adding, disk)
+        self._note(backup, is_interim=is_interim)
+        _log.info("backup written", file=str(backup.path))
+        if self._trail is not None:
+            self._trail.write("backup written", file=str(backup.path))
+
+    def _is_interim_due(self) -> bool:
+        """Whether the state has a decision that the last backup lacks, and the limits allow to save it."""
+        state, now = self._log.state, self._clock.monotonic()
+        if self._last is None or now < self._interim_at:
+            return False
+        version = (state.acl.index, len(state.acl.tokens) + len(state.acl.hosts))  # an expiry changes the number
+        if version != self._sum[0]:
+            if now < self._sum_at:
+                return False
+            self._sum, self._sum_at = (version, access_sum(state.acl)), now + version[1] / SUMMED_PER_SECOND
+        return decisions(state, self._sum[1]) != self._last.decisions
+
+    def _files_in(self, directory: Path) -> BackupFiles:
+        ca = ca_name(self._hasher, self._log.state)
+        return BackupFiles(directory, f"{self._log.leadership.node}-{ca}", self._keyring)
+
+    def _note(self, backup: Backup | None, *, is_interim: bool) -> None:
+        """Remember the last good backup. One from the future has an unknown age, and does not count."""
+        if backup is not None and (age := (self._clock.now() - backup.at).total_seconds()) >= 0:
+            self._last, self._last_at = backup, self._clock.monotonic() - age
+            self._regular = self._regular if is_interim else (backup, self._last_at)
+        if is_interim:
+            earliest = self._clock.monotonic() - INTERIM_BURST * INTERIM_EVERY
+            self._interim_at = max(self._interim_at, earliest) + INTERIM_EVERY
+
+    async def _watched(self, step: Awaitable[T], awaited: str) -> T:
+        """Await a step, and report if it takes too long. It goes on, because a retry would only block another thread."""
+        result: T = (await first(step, self._report_wait(awaited))).result()
+        return result
+
+    async def _report_wait(self, awaited: str) -> None:
+        limit = min(max(self._settings.interval, HANGS_AFTER[0]), HANGS_AFTER[1])
+        while True:
+            await self._clock.sleep(limit)
+            self._fail(f"it has waited more than {limit:g} s for {awaited}")
+
+    def _fail(self, fault: str) -> None:
+        if fault != self._fault:
+            _log.error("backup failed", error=fault)
+        self._fault = fault
+        self._retry.failed(fault)

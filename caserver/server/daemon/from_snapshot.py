@@ -1,0 +1,134 @@
+"""``agent -restore``: begins the log of a new cluster with the state of a snapshot of caserver or Consul.
+
+Every server writes the same first state into its empty directory before it starts. So the cluster is never without its CA,
+and servers that were given another file, or none, have another generation and cannot take part.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import structlog
+
+from caserver.common.environment import Entropy
+from caserver.errors import InvalidArchive, InvalidConfig
+from caserver.pki.certificates import format_time
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.backup_guard import OwnBackups, refuse_used_folder
+from caserver.server.daemon.own_secret import SECRET_FILE, keyring_of, known_keyring
+from caserver.server.imports.consul.records import Records
+from caserver.server.imports.consul.takeover import Takeover
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node.archive import Meta, read
+from caserver.server.node.snapshots import verified
+from caserver.server.node.unpacking import open_snapshot
+from caserver.server.providers.registry import config_formats
+from caserver.server.raft.storage import recovery
+from caserver.server.raft.storage.data_dir import FIRST_STATE
+from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.restore_report import UNKNOWN_PAST
+
+_LOGGED_MAX = 100  # things that are left out
+_UNKNOWN_AT_CONSUL = "this cluster does not know Consul's leaves, nor any change in Consul after the snapshot"
+
+_log = structlog.get_logger("caserver.agent")
+
+
+def begin_from_folder(config: AgentConfig, backups: OwnBackups, entropy: Entropy) -> dict[str, object] | None:
+    """Like ``begin_from_snapshot``, for the backup that ``init -restore`` has put into the data directory.
+
+    The file is removed, so that it serves only one start.
+    """
+    if config.data_dir is None or not (file := config.data_dir / FIRST_STATE).exists():
+        return None
+    fields = begin_from_snapshot(config, file, entropy, backups)
+    file.unlink()
+    return fields
+
+
+def begin_from_snapshot(
+    config: AgentConfig, file: Path, entropy: Entropy, backups: OwnBackups | None = None
+) -> dict[str, object] | None:
+    """Write the state in ``file`` into the data directory, unless that has data; then the file is not even read.
+
+    Return the fields for the audit trail; None if nothing was restored. Contradicted if one of ``backups`` continues it.
+    """
+    if config.data_dir is None or config.dev:
+        raise InvalidConfig("-restore needs a server with a data_dir; remove -dev")
+    keyring, snapshot = known_keyring(config), None
+    if keyring is None:  # a single server makes its secret, but only for a usable snapshot of Consul
+        snapshot = _read(file, config, None)
+        keyring = keyring_of(config, entropy)
+    with closing(PosixDisk(config.data_dir)) as disk:
+        if config.rejoin or not recovery.is_new(disk, keyring):
+            reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
+            _log.warning("ignored -restore", reason=f"{reason}; remove the flag" if backups is None else reason)
+            return None
+        meta, saved = snapshot or _read(file, config, keyring)
+        # No clock and no name of a file: all servers must compute the same bytes.
+        state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(keyring), 0)
+        refuse_used_folder(state, backups or {}, keyring)
+        names = {config.node_name, *config.peers}
+        recovery.begin(disk, encode_state(state), state.cluster_id, keyring=keyring, node=config.node_name, names=names)
+    fields: dict[str, object] = {
+        "file": str(file),
+        "saved": meta.saved_at and format_time(meta.saved_at),
+        "trust_domain": state.trust_domain,
+        "roots": ", ".join(root.id for root in state.roots),
+    }
+    _log.warning(
+        f"restored a snapshot into a new cluster; {UNKNOWN_PAST if meta.seal else _UNKNOWN_AT_CONSUL}", **fields
+    )
+    return fields
+
+
+def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Meta, Callable[[Keyring], CAState]]:
+    """Verify a snapshot; return its description, and the function that gives its state."""
+    records = Records()
+    try:
+        with open_snapshot(file) as source:
+            meta, own = read(source, records.load)
+        if not own:
+            return meta, _of_consul(meta, records, config)
+        if keyring is None:
+            raise InvalidConfig(
+                "-restore needs the secret of the cluster that saved the snapshot: set cluster_secret. "
+                f"A single server had it in the file {SECRET_FILE} in its data_dir"
+            )
+        state = verified(meta, own, keyring).state
+    except OSError as exc:
+        raise InvalidConfig(f"-restore={file}: {exc.strerror}; name a snapshot that this user can read") from exc
+    except InvalidArchive as exc:
+        raise InvalidConfig(f"-restore={file}: {exc.detail}") from exc
+    return meta, lambda _: state
+
+
+def _of_consul(meta: Meta, records: Records, config: AgentConfig) -> Callable[[Keyring], CAState]:
+    connect = config.connect
+    taken = Takeover(meta, records, config_formats(os.environ, connect.file_dir))
+    if taken.datacenter != config.datacenter:
+        theirs = json.dumps(taken.datacenter[:100])
+        raise InvalidArchive(
+            f'the datacenter of Consul is {theirs}, but that of this server is "{config.datacenter}", which would change '
+            f"every SPIFFE ID; write datacenter = {theirs} into the file of every server"
+        )
+    configuration = taken.configuration(connect.ca_provider, connect.ca_config)
+    for what, why in taken.left_out[:_LOGGED_MAX]:
+        _log.warning("left out of Consul's snapshot", what=what, reason=why)
+    if len(taken.left_out) > _LOGGED_MAX:
+        _log.warning("more was left out of Consul's snapshot; `caserver snapshot inspect` lists everything")
+    if taken.access.tokens and (not config.acl.enabled or config.acl.default_allow):
+        _log.warning(
+            "Consul had ACLs, but this server's file admits clients without a token; to keep them out, "
+            "run `caserver acl enable -default-policy=deny`"
+        )
+    return partial(taken.state, configuration)

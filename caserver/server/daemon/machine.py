@@ -1,0 +1,134 @@
+"""Starts the parts of a server that use the machine: threads, files and sockets.
+
+Each function registers on ``stack`` how its part stops.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import AsyncExitStack, closing
+from typing import TYPE_CHECKING
+
+from caserver.common.environment import Clock, DetachedWorkers, Entropy, ThreadWorkers, Workers, within
+from caserver.server.audit.file import AuditFile
+from caserver.server.audit.trail import Trail
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.process import end_at_once
+from caserver.server.daemon.supervision import Supervisor
+from caserver.server.internode.addresses import ServerAddress
+from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import frames
+from caserver.server.providers.pkcs11.process import ModuleProcesses
+from caserver.server.providers.ports import Providers
+from caserver.server.providers.registry import all_providers
+from caserver.server.raft.ports import Seals
+from caserver.server.raft.thread import RaftSettings, RaftThread
+from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
+from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
+from caserver.server.state.stored.commands import Command
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Result
+
+if TYPE_CHECKING:
+    from caserver.server.node.channel import Channel
+
+LOG_STOP_MAX = 10.0  # seconds until a log that does not stop counts as hanging
+
+RaftLog = RaftThread[Command, CAState, Result]
+
+
+async def start_trail(
+    config: AgentConfig, stack: AsyncExitStack, supervisor: Supervisor, *, keyring: Keyring, clock: Clock
+) -> Trail | None:
+    """Start the audit trail if one is configured; OSError if its file cannot be opened."""
+    if config.audit.file is None:
+        return None
+    file = AuditFile(config.audit.file, server=config.node_name, keyring=keyring, clock=clock)
+    worker = ThreadWorkers(1)
+    stack.callback(worker.close)
+    await worker.run(file.open)
+    trail = Trail(file, workers=worker, clock=clock, required=config.audit.required)
+
+    async def stop() -> None:
+        if not await trail.close():
+            end_at_once("the last lines of the audit trail were not written: its disk hangs; the agent ends at once")
+
+    stack.push_async_callback(stop)
+    await stack.enter_async_context(supervisor.running("audit trail", trail.run))
+    return trail
+
+
+async def start_log(
+    config: AgentConfig, stack: AsyncExitStack, *, keyring: Keyring, clock: Clock, entropy: Entropy
+) -> RaftLog:
+    """Load the data directory and start the replicated log."""
+    settings = RaftSettings(
+        node=config.node_name,
+        peers={
+            name: ServerAddress(peer.address, peer.server_port, peer.forward_port)
+            for name, peer in config.peers.items()
+        },
+        bind=(config.bind_addr, config.ports.server),
+        multiplier=config.raft_multiplier,
+        data_dir=config.data_dir,
+        rejoin=config.rejoin,
+        join_existing=config.join_existing,
+        frames=frames.VERSION,
+    )
+    log: RaftLog = RaftThread(
+        settings,
+        CAStateMachine(),
+        keyring=keyring,
+        clock=clock,
+        entropy=entropy,
+        cluster_id=lambda state: state.first_cluster_id,
+        level=lambda state: state.level,
+        seals=Seals(keys_in_command, keys_in_state, erases),
+        can_wait=can_wait,
+    )
+
+    async def stop() -> None:
+        try:
+            await within(clock, LOG_STOP_MAX, log.stop())
+        except TimeoutError:
+            end_at_once(
+                f"the log did not stop within {LOG_STOP_MAX:g} s: the disk of data_dir hangs; the agent ends at once"
+            )
+
+    await log.start()
+    stack.push_async_callback(stop)
+    return log
+
+
+def channel_to_peers(config: AgentConfig, keyring: Keyring, log: RaftLog, *, connections: int) -> Channel:
+    """Return the channel by which servers forward requests to the leader."""
+    from caserver.server.node.channel import Channel  # noqa: PLC0415 - aiohttp loads slowly; a single server does not need it
+
+    def address_of(name: str) -> tuple[str, int] | None:
+        address = log.leadership.addresses.get(name)
+        return None if address is None or name == config.node_name else (address.host, address.forward_port)
+
+    bind = (config.bind_addr, config.ports.forward)
+    identity = NodeIdentity(keyring, config.node_name)
+    return Channel(identity, address_of=address_of, bind=bind, connections=connections, detour_of=log.detour_of)
+
+
+def providers_of(
+    config: AgentConfig, stack: AsyncExitStack, *, clock: Clock, entropy: Entropy, workers: Workers
+) -> Providers:
+    """Return every CA provider; their threads and processes end with ``stack``."""
+
+    def new_workers(count: int) -> Workers:
+        return stack.enter_context(closing(ThreadWorkers(count)))
+
+    file_dir, module = config.connect.file_dir, None
+    if (device := config.connect.pkcs11) is not None:
+        disk = DetachedWorkers()
+        module = ModuleProcesses(
+            device, data_dir=config.data_dir, environ=os.environ, clock=clock, entropy=entropy, workers=disk
+        )
+        stack.push_async_callback(module.close)
+    return all_providers(
+        os.environ, file_dir, clock=clock, entropy=entropy, workers=workers, new_workers=new_workers, module=module
+    )

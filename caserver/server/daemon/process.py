@@ -1,0 +1,67 @@
+"""Settings of the whole process: logs, garbage collection, and how it ends when it cannot end in order."""
+
+from __future__ import annotations
+
+import errno
+import gc
+import logging
+import os
+from typing import NoReturn
+
+import structlog
+
+from caserver.common.environment import Clock
+from caserver.common.telemetry import logs
+from caserver.server.config.agent_config import AgentConfig
+
+EXIT_FAILED = 1
+# New objects before a collection of the youngest generation; such collections before one of the next generation; and so on.
+GC_THRESHOLDS = (1_000, 5, 100)
+
+_DISK_FAILED = (
+    "repair or replace the disk of data_dir; if the data is lost, restore a backup (a single server), or start with "
+    "-rejoin while most other servers are up"
+)
+_REMEDIES = {
+    errno.ENOSPC: "make room on the disk of data_dir and start again: nothing that was acknowledged is lost",
+    errno.EDQUOT: "raise the quota of the disk of data_dir and start again: nothing that was acknowledged is lost",
+    errno.EIO: _DISK_FAILED,
+    errno.EROFS: _DISK_FAILED,
+    errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600), or use a port above 1023",
+    errno.EADDRINUSE: "stop the process that has the port, or choose another one: -http-port or ports.http for the API, "
+    "server_port and forward_port in the peer blocks for the other servers",
+    errno.EADDRNOTAVAIL: "set bind_addr or client_addr to an address of this machine",
+}
+
+_log = structlog.get_logger("caserver.agent")
+
+
+def configure_logs(config: AgentConfig, clock: Clock) -> None:
+    """Log as the settings say, and never one of their secrets."""
+    logs.configure(
+        level=config.log_level,
+        as_json=config.log_json,
+        node=config.node_name,
+        clock=clock,
+        secrets=(*config.cluster_secrets, *config.acl.secrets),
+    )
+
+
+def explain(error: BaseException) -> str:
+    """Return the message of an error; errors of the system get a remedy."""
+    remedy = _REMEDIES.get(error.errno) if isinstance(error, OSError) and error.errno is not None else None
+    return f"{error}; {remedy}" if remedy else str(error)
+
+
+def end_at_once(reason: str) -> NoReturn:
+    """End the process like a crash, which loses nothing that was acknowledged. Hanging threads allow no other end."""
+    _log.error(reason)
+    logging.shutdown()
+    os._exit(EXIT_FAILED)
+
+
+def collect_garbage_rarely() -> None:
+    """Make full garbage collections rare, and exempt the objects of the start from them."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)

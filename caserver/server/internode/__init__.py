@@ -1,0 +1,1 @@
+"""How servers know each other: their addresses, releases and certificates, and the CA of HTTPS."""

@@ -1,0 +1,222 @@
+"""Saves the state of the cluster as a snapshot file, and restores it through the log.
+
+A snapshot contains the state as the log does: CA keys and tokens are sealed with the cluster secret. The file as a whole is
+sealed, too. Only a file with a valid seal is restored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import io
+from collections.abc import Callable, Mapping
+
+import structlog
+from immutables import Map
+from msgspec import Struct, structs
+
+from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
+from caserver.common.text.fields import Secret
+from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
+from caserver.server.acl.gate import TokenHasher
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.ca_keys import NONCE_BYTES
+from caserver.server.authority.restoration import require_keys
+from caserver.server.authority.rotation.barred_roots import checked_restore
+from caserver.server.authority.upkeep.resealing import purpose_of
+from caserver.server.keys.keyring import Keyring
+from caserver.server.node import archive
+from caserver.server.node.archive import Making, Server
+from caserver.server.node.to_leader import LeaderClient
+from caserver.server.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
+from caserver.server.state.log import Log
+from caserver.server.state.machine.codec import Keep, decode_state, encode_state
+from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
+from caserver.server.state.machine.sealing import keys_in_state, sealed_values
+from caserver.server.state.stored.acl import Token
+from caserver.server.state.stored.login import HOST_METHOD, Host
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.sealed import Sealed, sealed_key_id
+from caserver.server.state.views.restore_report import RestoreReport, restore_report
+
+SEAL_PURPOSE = "snapshot"  # associated data of the sealed hash
+PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
+_REQUEST_ID_BYTES = 16
+_LOGGED_MAX = 100  # effects of one restore
+
+_log = structlog.get_logger("caserver.node.snapshots")
+
+
+class Verified(Struct, frozen=True):
+    """A snapshot that this server can restore."""
+
+    meta: archive.Meta
+    encoded: bytes
+    state: CAState
+    key_ids: tuple[str, ...]  # of the cluster secrets that it needs
+
+
+class Backups:
+    """Saves and restores snapshots."""
+
+    def __init__(
+        self,
+        log: Log,
+        leader: LeaderClient,
+        *,
+        keyring: Keyring,
+        clock: Clock,
+        entropy: Entropy,
+        workers: Workers,
+        servers: Callable[[], Mapping[str, str]],
+        piece: int = PIECE,
+    ) -> None:
+        """``servers`` returns Raft addresses (host:port) by name. ``piece`` is how many characters one command has."""
+        self._log = log
+        self._leader = leader
+        self._keyring = keyring
+        self._clock = clock
+        self._entropy = entropy
+        self._workers = workers
+        self._servers = servers
+        self._piece = piece
+        self._making = asyncio.Lock()
+
+    async def save(self, state: CAState) -> list[bytes]:
+        """Return a snapshot of ``state`` in pieces. Other requests are served meanwhile."""
+        async with self._making:  # only one at a time, to limit memory
+            saved = structs.replace(state, restoring=None, requests=Map())  # no limit bounds them, no restore uses them
+            making = Making(encode_state(saved, short_lines=True), index=state.index)
+            while making.advance():
+                await self._clock.sleep(0)
+            nonce = self._entropy.bytes(NONCE_BYTES)
+            return making.finish(
+                term=self._log.leadership.term,
+                servers=[Server(name, address) for name, address in sorted(self._servers().items())],
+                seal=self._keyring.seal(making.state_hash, purpose=SEAL_PURPOSE, nonce=nonce),
+                now=self._clock.now(),
+            )
+
+    async def admit(self, caller: Caller) -> None:
+        """Ask the leader whether ``caller`` may restore now; raises its refusal."""
+        await self._leader.execute(caller, AdmitRestore())
+
+    async def plan(self, data: bytes) -> RestoreReport:
+        """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
+        snapshot = await self._workers.run(verify, data, self._keyring, _is_reported)
+        require_keys(snapshot.key_ids, self._log.leadership, self._keyring)
+        return await self._workers.run(self._report, self._log.state, snapshot.state)
+
+    async def restore(self, caller: Caller, data: bytes) -> tuple[int, RestoreReport]:
+        """Verify a snapshot and replace the state by it; return the new index and the effects.
+
+        InvalidArchive: nothing was changed.
+        """
+        snapshot = await self._workers.run(verify, data, self._keyring, _is_reported)
+        report = await self._workers.run(self._report, self._log.state, snapshot.state)  # refuses before any piece
+        caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
+        try:
+            commit = await self._stage(caller, snapshot)
+            report = await self._workers.run(self._report, self._log.state, snapshot.state)  # with changes meanwhile
+            index = (await self._leader.execute(caller, commit)).index
+        except CaserverError as exc:
+            done = await self._abort(caller, exc)
+            if done is None:
+                raise
+            index = done
+        for each in report.changes[:_LOGGED_MAX]:
+            _log.info("effect of the restore", kind=each.kind, id=each.id, effect=each.effect)
+        for warning in report.warnings:
+            _log.warning("the restore has a warning", warning=warning)
+        return index, report
+
+    def _report(self, state: CAState, snapshot: CAState) -> RestoreReport:
+        now = epoch_seconds(self._clock)
+        after = checked_restore(state, snapshot, self._log.leadership, now)
+        hasher, is_own = TokenHasher(self._keyring), False
+        with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
+            is_own = hasher.origin(state) == hasher.origin(snapshot)
+        return restore_report(state, snapshot, after, now, is_own=is_own)
+
+    async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
+        """Store all pieces in the log; return the request that puts them in force."""
+        digest, count = EMPTY_DIGEST, 0
+        for start in range(0, len(snapshot.encoded), self._piece):
+            piece = snapshot.encoded[start : start + self._piece].decode("latin-1")
+            await self._leader.execute(caller, StageRestore(count, Secret(piece), snapshot.key_ids))
+            digest, count = next_digest(digest, piece), count + 1
+        return CommitRestore(pieces=count, digest=digest)
+
+    async def _abort(self, caller: Caller, error: CaserverError) -> int | None:
+        """Abort the restore. Return its index if it was already committed, None if ``error`` stands."""
+        try:
+            progress = await self._leader.execute(caller, AbortRestore())
+        except CaserverError:
+            # The next leader aborts it. The restore may still have succeeded and replaced the caller's token: look for it.
+            record = self._log.state.requests.get(caller.request_id)
+            return None if record is None else record.index
+        if progress.done:
+            return progress.index
+        if isinstance(error, CommitUnknown):
+            raise CommitFailed("the restore was aborted, nothing was changed; start it again") from error
+        return None
+
+
+def _is_reported(item: Token | Host) -> bool:
+    return isinstance(item, Host) or item.auth_method != HOST_METHOD
+
+
+def decoded(encoded: bytes, keep: Keep = None) -> tuple[bytes, CAState]:
+    """Return the state of a snapshot of any release, in today's encoding and as a value; InvalidArchive."""
+    from caserver.server.imports.first_release.states import current_backup  # noqa: PLC0415 - few starts need it
+
+    try:
+        encoded = current_backup(encoded)
+        return encoded, decode_state(encoded, keep)
+    except Corrupt as exc:
+        raise InvalidArchive(f"the state in the snapshot cannot be read: {exc}") from exc
+    except MemoryError:
+        raise archive.too_little_memory() from None
+
+
+def verify(data: bytes, keyring: Keyring, keep: Keep = lambda _: False) -> Verified:
+    """Check a snapshot completely; InvalidArchive. ``keep`` little: to free many tokens stops all threads."""
+    return verified(*archive.read(io.BytesIO(data)), keyring, keep)
+
+
+def verified(meta: archive.Meta, encoded: bytes, keyring: Keyring, keep: Keep = None) -> Verified:
+    """Check the seal and the state of an unpacked snapshot; InvalidArchive."""
+    _check_seal(meta.seal, encoded, keyring)
+    encoded, state = decoded(encoded, keep)
+    if state.active_root is None:
+        raise InvalidArchive("the snapshot contains no CA, because it was saved before there was one; use another one")
+    key_ids = keys_in_state(state)
+    unknown = sorted(key_ids - set(keyring.key_ids))
+    if unknown:
+        raise _unknown_key(", ".join(unknown), keyring)
+    for name, value in sealed_values(state).items():
+        try:
+            keyring.open(value, purpose=purpose_of(name))
+        except Corrupt as exc:
+            raise InvalidArchive(f"the secret {name} in the snapshot cannot be opened: {exc}") from exc
+    return Verified(meta, encoded, state, tuple(sorted(key_ids)))
+
+
+def _check_seal(seal: Sealed, encoded: bytes, keyring: Keyring) -> None:
+    if not seal:
+        raise InvalidArchive("the snapshot has no seal: caserver did not save it, or it was altered")
+    if sealed_key_id(seal) not in keyring.key_ids:
+        raise _unknown_key(sealed_key_id(seal), keyring)
+    with contextlib.suppress(Corrupt):
+        if keyring.open(seal, purpose=SEAL_PURPOSE) == hashlib.sha256(encoded).digest():
+            return
+    raise InvalidArchive("the seal does not match the snapshot: it was altered after it was saved; use another one")
+
+
+def _unknown_key(key: str, keyring: Keyring) -> InvalidArchive:
+    return InvalidArchive(
+        f"the snapshot is sealed with key {key}, but cluster_secret has only "
+        f"{', '.join(keyring.key_ids)}: list the secret of the cluster that saved it after the current one on every "
+        "server, reload them, and restore again"
+    )

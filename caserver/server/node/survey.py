@@ -1,0 +1,220 @@
+"""The holders as every signal shows them: commands, metrics and the page.
+
+A census walks all holders, and signals ask every few seconds. So a survey is kept until something arrives that can change its
+findings. Renewals and logins of healthy holders cannot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cached_property
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.common.environment import Clock, epoch_seconds, shielded, within
+from caserver.common.pod_times import PROJECTION
+from caserver.server.node.receipts import Receipts
+from caserver.server.state.log import Log
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.evidence import Evidence, Finding, Timing, weigh
+from caserver.server.state.views.holders import Census, Holding, account_of
+from caserver.server.state.views.lifecycle import links
+from caserver.server.state.views.reasons import FAILURES
+from caserver.server.state.views.receipt import Receipt
+from caserver.server.state.views.reported import Goal, Reported, RevocationStep, takes_reports
+from caserver.server.state.views.risks import Risk, risks
+
+# Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
+LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
+_HOLDERS_PER_SECOND, _PAUSE_MAX = 2000, 10  # whole seconds between two surveys, so that they take 2 % of the time
+_LOOK_EVERY = 1.0  # seconds, during a blocking query
+_PROMPT = 0.5  # seconds that a scrape waits for a survey
+
+
+class Survey(Struct, frozen=True, dict=True):
+    """The comparison of all holders with the present roots."""
+
+    census: Census  # without its holdings, which would stay in memory
+    evidence: Evidence
+    timing: Timing
+    risks: dict[Finding, Risk]
+
+    @cached_property
+    def failing(self) -> list[Finding]:
+        """The holders that report a failure, whether they are behind or not."""
+        return [each for each in self.evidence.findings if each.reason in FAILURES]
+
+    @cached_property
+    def at_risk(self) -> list[Finding]:
+        """The holders whose own reports show that they break unless an operator acts."""
+        return [each for each, risk in self.risks.items() if risk.is_reported]
+
+    @cached_property
+    def by_name(self) -> dict[tuple[str, str], Finding]:
+        """The findings by service and holder."""
+        return {(each.service, each.holder): each for each in reversed(self.evidence.findings)}
+
+    @cached_property
+    def by_host(self) -> dict[str, list[Finding]]:
+        """The findings by the ID of their host."""
+        found: dict[str, list[Finding]] = {}
+        for each in self.evidence.findings:
+            found.setdefault(each.host_id, []).append(each)
+        return found
+
+    def problems(self, most: int, search: str = "") -> list[Finding]:
+        """Return the first failing holders, and the first at risk, of services with this text in their name."""
+        kinds = ([each for each in kind if search in each.service][:most] for kind in (self.failing, self.at_risk))
+        return [*dict.fromkeys(each for kind in kinds for each in kind)]
+
+    def says_the_same(self, other: Survey) -> bool:
+        """Return whether both name the same holders for the same reasons."""
+        mine, theirs = self.census, other.census
+        return self.evidence.findings == other.evidence.findings and (
+            (mine.behind, mine.unknown, mine.unlisted) == (theirs.behind, theirs.unknown, theirs.unlisted)
+        )
+
+
+class _Kept(Struct):
+    """A survey, and all that tells whether it still holds."""
+
+    survey: Survey
+    ordinal: int  # of the census
+    occasion: object
+    goal: Goal
+    number: int  # of the last receipt or report that was looked at
+    acl_index: int  # at the last look
+    accounts: dict[str, object]  # of the holders that it names, each with its ``_standing``
+    earliest: float  # monotonic time before which news cause no further census
+    until: float
+
+
+class Surveyor:
+    """Takes the surveys of this server, and keeps the latest."""
+
+    def __init__(self, log: Log, receipts: Receipts, clock: Clock) -> None:
+        self._log, self._receipts, self._clock = log, receipts, clock
+        self._turn = asyncio.Lock()
+        self._kept: _Kept | None = None
+        self._contacts: dict[str, int] = {}  # by account
+        self._scrape: asyncio.Future[Survey] | None = None
+        self.taken = 0  # censuses so far
+        self.edition = 0  # rises when a survey says something else than the former one
+
+    async def current(self, *, exact: bool = False) -> Survey:
+        """Return a survey with the present findings. Its counts of healthy holders may be old, unless it is ``exact``."""
+        before = self.taken
+        async with self._turn:
+            kept = self._kept
+            # Callers that wait together share a census, if it began after they came.
+            is_shared = kept is not None and kept.ordinal > before and kept.occasion == self._occasion()
+            if kept is None or not (is_shared or (not exact and self._holds(kept))):
+                kept = await self._take()
+            return kept.survey
+
+    async def promptly(self) -> Survey | None:
+        """As ``current``, but return the former survey rather than wait for a server that hangs."""
+        if self._scrape is None or self._scrape.done():
+            self._scrape = asyncio.ensure_future(self.current())
+        with suppress(TimeoutError):
+            return await within(self._clock, _PROMPT, shielded(self._scrape))
+        return self._kept.survey if self._kept else None
+
+    async def changed(self, edition: int) -> None:
+        """Wait for a survey after this edition."""
+        while True:
+            await self.current()
+            if self.edition != edition:
+                return
+            await self._clock.sleep(_LOOK_EVERY)
+
+    def last_contact(self, host_id: str) -> int:
+        """Return when a host has last got a leaf or reported, as of the last call of ``current``; 0 if that is unknown."""
+        return self._contacts.get(f"host {host_id}", 0)
+
+    def _occasion(self) -> object:
+        state, leadership = self._log.state, self._log.leadership
+        roots = state.roots_index, state.restored_index, state.revocation
+        return roots, links(state, leadership), takes_reports(state, leadership)
+
+    def _holds(self, kept: _Kept) -> bool:
+        state, now = self._log.state, self._clock.monotonic()
+        if now >= kept.until or kept.occasion != self._occasion():
+            return False
+        arrived, kept.number = self._receipts.after(kept.number), self._receipts.number
+        standings, kept.acl_index = kept.accounts.items() if state.acl.index != kept.acl_index else (), state.acl.index
+        self._note_contacts(arrived)
+        if any(_is_news(each, kept, state) for each in arrived) or any(
+            _standing(state, account) != standing for account, standing in standings
+        ):
+            kept.until = kept.earliest
+        return now < kept.until
+
+    def _note_contacts(self, arrived: Iterable[Receipt | Reported]) -> None:
+        now = epoch_seconds(self._clock)
+        for each in arrived:
+            if (account := account_of(each.holder)).startswith("host "):
+                at = each.seen_at if isinstance(each, Reported) else int(each.at)
+                self._contacts[account] = min(now, max(at, self._contacts.get(account, 0)))
+
+    async def _take(self) -> _Kept:
+        self.taken += 1
+        receipts, state, occasion, number = self._receipts, self._log.state, self._occasion(), self._receipts.number
+        census, goal = await receipts.census(state, always=True), Goal.of_today(state)
+        at = epoch_seconds(self._clock)
+        waited = _since_last_change(state, at) if goal.step is RevocationStep.SHORTEN else None
+        timing = Timing.of(state, at, receipts.window(state), waited=waited, at_most=receipts.running_for)
+        evidence, holdings = weigh(state, census, goal, timing), census.holdings
+        found = risks(state, holdings, evidence.findings, goal, timing)
+        survey = Survey(replace(census, holdings=[]), evidence, timing, found)
+        hosts = sorted((each for each in holdings if each.host_id), key=lambda each: each.last_contact)
+        self._contacts = {f"host {each.host_id}": each.last_contact for each in hosts}
+        self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
+        now, lasts = self._clock.monotonic(), _lasts(survey)
+        earliest = now + min(_PAUSE_MAX, len(holdings) // _HOLDERS_PER_SECOND)
+        accounts = {each: _standing(state, each) for each in _accounts(survey, holdings)} if lasts else {}
+        until = max(earliest, now + lasts)
+        self._kept = _Kept(survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until)
+        return self._kept
+
+
+def _since_last_change(state: CAState, now: int) -> int | None:
+    """Return the seconds since the last change of the roots; None if its request is forgotten."""
+    return next((abs(now - each.at) for each in state.requests.values() if each.index == state.roots_index), None)
+
+
+def _accounts(survey: Survey, holdings: Iterable[Holding]) -> set[str]:
+    """Return the accounts of the holders that a survey names."""
+    named = {*survey.by_name, *((service, name) for service, names in survey.census.behind.items() for name in names)}
+    return {account_of(each.holder) for each in holdings if (each.service, each.name) in named} if named else set()
+
+
+def _lasts(survey: Survey) -> float:
+    timing, census = survey.timing, survey.census
+    if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
+        return 0.0
+    if survey.evidence.findings and any(each.delivered_at + PROJECTION > timing.now for each in census.pods):
+        return 0.0  # a kubelet is writing a new leaf, and no receipt tells when it has
+    if census.unknown or census.unlisted:
+        return LASTS_IN_DOUBT
+    return LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS
+
+
+def _is_news(arrived: Receipt | Reported, kept: _Kept, state: CAState) -> bool:
+    """Return whether a receipt or report can add a finding, or end one."""
+    if account_of(arrived.holder) in kept.accounts or arrived.service in kept.survey.census.unknown:
+        return True
+    if isinstance(arrived, Reported):
+        return arrived.obstacle in FAILURES or kept.goal.lacking(arrived) is not None
+    return state.active_root is None or arrived.root_id != state.active_root.id
+
+
+def _standing(state: CAState, account: str) -> object:
+    """Select what an operator can change about a holder: its name, its services, and whether it exists."""
+    kind, _, name = account.partition(" ")
+    if kind == "host" and (host := state.acl.host(name)) is not None:
+        return host.name, host.description, host.services
+    return kind == "token" and name in state.acl.tokens

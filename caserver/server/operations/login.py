@@ -1,0 +1,125 @@
+"""Requests for logins: auth methods, binding rules, hosts, and the logins themselves."""
+
+from __future__ import annotations
+
+from msgspec import UNSET, UnsetType
+
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import MANAGEMENT
+from caserver.server.operations.acl import TokenWritten
+from caserver.server.operations.ca import Removed
+from caserver.server.operations.grants import Names
+from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, operation
+from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
+
+
+class AuthMethodWritten(Answer, frozen=True):
+    """The auth method as it is stored."""
+
+    method: AuthMethod
+
+
+class BindingRuleWritten(Answer, frozen=True):
+    """The binding rule as it is stored."""
+
+    rule: BindingRule
+
+
+class HostWritten(Answer, frozen=True):
+    """The host as it is stored."""
+
+    host: Host
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
+    """Create or replace an auth method; the leader sets its indexes."""
+
+    method: AuthMethod
+    kind: str  # as the client wrote it; may be empty if the method exists
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class RemoveAuthMethod(Request[Removed], frozen=True):
+    """Delete an auth method, if it exists, with its binding rules and tokens."""
+
+    name: str
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class CreateBindingRule(Request[BindingRuleWritten], frozen=True):
+    """Create a binding rule."""
+
+    rule: BindingRule
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class UpdateBindingRule(Request[BindingRuleWritten], frozen=True):
+    """Replace a binding rule. An empty auth method means the present one."""
+
+    rule: BindingRule
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class RemoveBindingRule(Request[Removed], frozen=True):
+    """Delete a binding rule, if it exists."""
+
+    rule_id: str
+
+
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the JWT
+class LogIn(Request[TokenWritten], frozen=True):
+    """Create a token for the holder of a JWT."""
+
+    auth_method: str
+    bearer: Secret  # the JWT
+    meta: dict[str, str]
+    accessor_id: str
+    secret: Secret
+
+
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # of the caller's own token
+class LogOut(Request[Removed], frozen=True):
+    """Delete the token of the caller, which came from a login."""
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class CreateJoinToken(Request[HostWritten], frozen=True):
+    """Let a host join once, or several hosts, for some services."""
+
+    host_id: str
+    secret: Secret
+    services: tuple[str, ...]
+    description: str
+    lifetime: int  # seconds
+    name: str | UnsetType = UNSET  # level 3
+    uses: int | UnsetType = UNSET  # level 3
+    names: Names | UnsetType = UNSET  # level 3
+
+
+@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the proof of the host
+class Join(Request[TokenWritten], frozen=True):
+    """Create a token for a host that proves that it has its key."""
+
+    proof: Secret  # JWT
+    join_token: Secret | None  # needed until the host has joined
+    accessor_id: str
+    secret: Secret
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True, level=3)
+class UpdateHost(Request[HostWritten], frozen=True):
+    """Change a host or a join token; None keeps a member."""
+
+    host: str  # name or ID
+    services: tuple[str, ...] | None
+    name: str | None
+    description: str | None
+    names: Names = Names()
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+class RemoveHost(Request[Removed], frozen=True):
+    """Delete a host, if it exists, with its tokens."""
+
+    host_id: str

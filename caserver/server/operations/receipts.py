@@ -1,0 +1,47 @@
+"""The exchange of receipts between any two servers."""
+
+from __future__ import annotations
+
+import msgspec
+
+from caserver.server.operations.request import PEER_TIMEOUT, Answer, Request, operation
+from caserver.server.state.views.pods import PodReceipt, Signer
+from caserver.server.state.views.receipt import Receipt
+from caserver.server.state.views.reported import Reported
+
+TALLIES_LEVEL = 3
+
+
+class Tally(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The number of leaves for which a process has written the first receipt."""
+
+    process: str
+    root_id: str
+    hour: int  # of expiry
+    leaves: int
+    first: int  # lowest index of these leaves
+
+
+class ReceiptPage(Answer, frozen=True):
+    """Receipts that the other server lacks. Each process numbers the receipts that it knows."""
+
+    process: str  # random ID of the sender; a restart changes it
+    after: int  # the page has all receipts above this number
+    until: int  # and up to this one
+    more: bool
+    receipts: tuple[Receipt, ...]
+    received: tuple[str, int]  # process of the other server, and the number up to which the sender has its receipts
+    floor: int  # leaves up to this index may have lost receipts that a census needs
+    restore: tuple[int, int]  # index of the latest restore, and when a server first saw it
+    tallies: tuple[Tally, ...] | msgspec.UnsetType = msgspec.UNSET  # from level 3 on, and only on a last page
+    pod_receipts: tuple[PodReceipt, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
+    signers: tuple[Signer, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
+    reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as is the next
+    bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
+
+
+@operation(None, PEER_TIMEOUT, anywhere=True, level=2)
+class ExchangeReceipts(Request[ReceiptPage], frozen=True):
+    """Give a page to a server, and get one."""
+
+    page: ReceiptPage

@@ -1,0 +1,104 @@
+"""The declaration of an operation: its request, its answer, and errors as they travel between servers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any, ClassVar, Generic, TypeVar, get_args
+
+import msgspec
+
+from caserver.errors import CaserverError, RateLimited, from_kind
+from caserver.server.acl.permissions import Permission
+from caserver.server.state.stored.level_numbers import FIRST_LEVEL
+
+# Seconds for one attempt.
+PEER_TIMEOUT = 1.0  # a read at another server, which must not delay the caller
+READ_TIMEOUT = 5.0
+STEP_TIMEOUT = 10.0  # one command through the log
+ACL_TIMEOUT = 15.0  # a write that is decided again when others change the same thing
+CHANGE_TIMEOUT = 120.0  # covers an RSA-4096 key and a slow provider
+
+
+class Answer(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):
+    """Base of all answers."""
+
+
+AnswerT = TypeVar("AnswerT", bound=Answer)
+
+
+class Signs(Enum):
+    """What an operation signs.
+
+    Such an operation has no request ID, because a repetition only signs again. A late answer is dropped, and the audit trail
+    gets a line for each signature.
+    """
+
+    LEAVES = auto()  # the request has their number in ``size``
+    TOKEN = auto()
+
+
+class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
+    """How the servers treat one type of request."""
+
+    answer: type[AnswerT]
+    permission: Permission | None  # of the caller; None: everybody may
+    timeout: float  # seconds for one attempt
+    keep_unknown: bool  # report an unknown outcome even if a retry is refused: the first attempt may be the cause
+    anywhere: bool  # every server executes it, not only the leader
+    level: int  # of the cluster; below it the request is refused
+    signs: Signs | None
+
+
+class Request(msgspec.Struct, Generic[AnswerT], frozen=True, tag=True, forbid_unknown_fields=True):
+    """Base of all requests; the type parameter is the type of the answer."""
+
+    operation: ClassVar[Operation[Any]]
+
+    @property
+    def size(self) -> int:
+        """Number of leaves."""
+        return 0
+
+
+RequestT = TypeVar("RequestT", bound=Request[Any])
+
+
+def operation(
+    permission: Permission | None,
+    timeout: float,
+    *,
+    keep_unknown: bool = False,
+    anywhere: bool = False,
+    level: int = FIRST_LEVEL,
+    signs: Signs | None = None,
+) -> Callable[[type[RequestT]], type[RequestT]]:
+    """Declare a request class as an operation; the arguments are the members of ``Operation``."""
+
+    def declare(request: type[RequestT]) -> type[RequestT]:
+        (answer,) = get_args(request.__orig_bases__[0])  # type: ignore[attr-defined]  # Request[answer]
+        request.operation = Operation(answer, permission, timeout, keep_unknown, anywhere, level, signs)
+        return request
+
+    return declare
+
+
+class Failure(Answer, frozen=True):
+    """An error as it travels between servers, or as the result for one leaf of several."""
+
+    kind: str  # class name in ``caserver.errors``
+    detail: str
+    retry_after: float | None = None  # seconds, with RateLimited
+
+    @classmethod
+    def of(cls, error: CaserverError) -> Failure:
+        """Return the failure that carries ``error``."""
+        return cls(error.kind, error.detail, error.retry_after if isinstance(error, RateLimited) else None)
+
+    @property
+    def error(self) -> CaserverError:
+        """The error as the other server raised it."""
+        error = from_kind(self.kind, self.detail)
+        if isinstance(error, RateLimited) and self.retry_after is not None:
+            error.retry_after = self.retry_after
+        return error

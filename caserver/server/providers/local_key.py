@@ -1,0 +1,27 @@
+"""A CA key in the memory of this process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from caserver.common.environment import PrivateKey, Workers
+
+_FAST_BITS = 256  # EC keys up to this size sign in microseconds on the event loop; other keys use a worker
+
+T = TypeVar("T")
+
+
+class LocalKey:
+    """Implements ``OpenKey``."""
+
+    def __init__(self, key: PrivateKey, workers: Workers) -> None:
+        self.key = key
+        self._workers = workers
+        self._is_fast = not isinstance(key, rsa.RSAPrivateKey) and key.key_size <= _FAST_BITS
+
+    async def use(self, function: Callable[[], T]) -> T:
+        """Run ``function`` here, or in a worker if the key is slow."""
+        return function() if self._is_fast else await self._workers.run(function)

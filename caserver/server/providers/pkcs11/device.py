@@ -1,0 +1,127 @@
+"""The keys of a token, in the form that the authority and the functions of ``pki`` use."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol, TypeVar, cast
+
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.serialization import load_der_public_key
+
+from caserver.common.environment import PrivateKey
+from caserver.errors import ProviderUnavailable
+from caserver.pki.keys import PublicKey
+from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
+from caserver.server.state.stored.model import KeyName
+
+NOT_SET_UP = "its settings name no device; add connect { pkcs11 { module, token, pin_file } }, and restart it"
+
+T = TypeVar("T")
+_Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
+
+
+class Module(Protocol):
+    """The PKCS#11 module of this server."""
+
+    async def run(self, jobs: Sequence[Job]) -> list[Result]:
+        """Return the results of jobs for one key; without a job, only log in. ProviderUnavailable after any problem."""
+
+
+class Device:
+    """Implements ``KeyDevice``."""
+
+    def __init__(self, module: Module | None) -> None:
+        self._module = module
+        self.is_set_up = module is not None
+
+    def key(self, label: str, public_key: bytes) -> DeviceKey:
+        """Return a known key."""
+        return DeviceKey(self._run, label, public_key)
+
+    async def find(self, label: str, candidates: Sequence[bytes]) -> tuple[FoundKey, ...]:
+        """Return the private keys with a label; their public keys may be among ``candidates``."""
+        (result,) = await self._run([Find(label, tuple(candidates))])
+        return result.keys
+
+    async def create(self, name: KeyName, key_type: str, bits: int) -> DeviceKey:
+        """Make a key, unless an earlier call has."""
+        (result,) = await self._run([Create(name.label, key_type, bits)])
+        return self.key(name.label, result.keys[0].public_key)
+
+    async def check(self, label: str, public_key: bytes) -> None:
+        """Test a key with a signature; without a label, only log in."""
+        await self._run([Sign(label, public_key, hashes.SHA256.name, b"caserver tests this key")] if label else [])
+
+    async def destroy(self, name: KeyName) -> bool:
+        """Destroy a key that ``create`` has made; return whether the token had it."""
+        return name.made and (await self._run([Destroy(name.label)]))[0].destroyed > 0
+
+    async def _run(self, jobs: Sequence[Job]) -> list[Result]:
+        if self._module is None:
+            raise ProviderUnavailable(NOT_SET_UP)
+        return await self._module.run(jobs)
+
+
+class DeviceKey:
+    """Implements ``OpenKey``.
+
+    cryptography wants a signature at once, but the event loop must not wait for a device. So a function runs twice: first
+    to learn what it signs, then with the signatures.
+    """
+
+    def __init__(self, run: Callable[[Sequence[Job]], Awaitable[list[Result]]], label: str, public_key: bytes) -> None:
+        self._run, self._label, self._der = run, label, public_key
+        public = cast("PublicKey", load_der_public_key(public_key))
+        self._stand_in = _RSAKey(public) if isinstance(public, rsa.RSAPublicKey) else _ECKey(public)
+        self.key = cast("PrivateKey", self._stand_in)
+
+    async def use(self, function: Callable[[], T]) -> T:
+        """Return the result of a pure function that signs with ``key``."""
+        wanted: dict[_Message, bytes] = {}
+        result = self._stand_in.lend(lambda message: wanted.setdefault(message, b"\0"), function)
+        if not wanted:
+            return result
+        results = await self._run([Sign(self._label, self._der, *message) for message in wanted])
+        signatures = {message: each.signature for message, each in zip(wanted, results, strict=True)}
+        return self._stand_in.lend(signatures.__getitem__, function)
+
+
+class _StandIn:
+    """As much of a private key as the builders of cryptography need."""
+
+    def __init__(self, public: PublicKey) -> None:
+        self._public = public
+        self.key_size = public.key_size
+        self._signature: Callable[[_Message], bytes] | None = None
+
+    def public_key(self) -> PublicKey:
+        return self._public
+
+    def lend(self, signature: Callable[[_Message], bytes], function: Callable[[], T]) -> T:
+        self._signature = signature
+        try:
+            return function()
+        finally:
+            self._signature = None
+
+    def _signed(self, algorithm: object, message: bytes) -> bytes:
+        if self._signature is None or not isinstance(algorithm, hashes.HashAlgorithm):
+            raise RuntimeError("a key in a device signs only whole messages, and only within `use`")
+        return self._signature((algorithm.name, bytes(message)))
+
+
+@ec.EllipticCurvePrivateKey.register
+class _ECKey(_StandIn):
+    @property
+    def curve(self) -> ec.EllipticCurve:
+        return cast("ec.EllipticCurvePublicKey", self._public).curve
+
+    def sign(self, message: bytes, scheme: ec.ECDSA) -> bytes:
+        return self._signed(scheme.algorithm, message)
+
+
+@rsa.RSAPrivateKey.register
+class _RSAKey(_StandIn):
+    def sign(self, message: bytes, _: padding.PKCS1v15, algorithm: hashes.HashAlgorithm) -> bytes:
+        return self._signed(algorithm, message)

@@ -1,0 +1,202 @@
+"""The child process that loads the vendor's module. It alone uses python-pkcs11.
+
+It answers jobs in order, and ends with its input or after the first problem: a new process has a new session.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import signal
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, assert_never
+
+import msgspec
+import pkcs11
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
+from pkcs11 import Attribute, KeyType, Mechanism, MechanismFlag, ObjectClass, PKCS11Error, TokenFlag
+from pkcs11.util.ec import encode_ec_public_key, encode_ecdsa_signature, encode_named_curve_parameters
+from pkcs11.util.rsa import encode_rsa_public_key
+
+from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Login, Result, Sign
+
+_TEST_MESSAGE = b"caserver tests this key"
+_ORPHAN_AFTER = 10  # seconds beyond the limit of a job; only a child whose server is gone waits that long
+_WRONG_PIN = (pkcs11.PinIncorrect, pkcs11.PinInvalid, pkcs11.PinLenRange)
+
+
+class _Problem(Exception):
+    """The job cannot be done; the text is for operators."""
+
+
+class Token:
+    """One session with the token."""
+
+    def __init__(self, login: Login) -> None:
+        self._name = f'the token "{login.token}"'
+        try:
+            tokens = list(pkcs11.lib(login.module).get_tokens())
+        except (RuntimeError, OSError) as exc:
+            raise _Problem(f"the module {login.module} does not start ({_named(exc)})") from exc
+        found = [each for each in tokens if each.label == login.token]
+        if len(found) != 1:
+            labels = ", ".join(f'"{each.label}"' for each in tokens if each.label) or "none"
+            raise _Problem(f"{self._name} {'is not unique' if found else 'is missing'}; the module has: {labels}")
+        if found[0].flags & TokenFlag.USER_PIN_LOCKED:
+            raise _Problem(f"the PIN of {self._name} is locked; its security officer must unlock it")
+        if found[0].flags & TokenFlag.USER_PIN_FINAL_TRY:
+            raise _Problem(f"one more wrong PIN would lock {self._name}; first log in with the tool of its vendor")
+        if found[0].flags & TokenFlag.USER_PIN_COUNT_LOW and login.doubt:
+            remedy = f"check pin_file, then {login.doubt}"
+            raise _Problem(f"the last login had no answer, and {self._name} has counted a wrong PIN; {remedy}")
+        is_writable = not found[0].flags & TokenFlag.WRITE_PROTECTED
+        self._session = found[0].open(rw=is_writable, user_pin=login.pin)
+        self._signers: dict[tuple[str, bytes], tuple[Any, bool]] = {}  # the key, and whether it is an EC key
+
+    def find(self, job: Find) -> Result:
+        """List the private keys with a label."""
+        return Result(keys=tuple(self._described(each, job.candidates) for each in self._private_keys(job.label)))
+
+    def create(self, job: Create) -> Result:
+        """Make a key that only signs, and that the token never exports."""
+        found = self._objects(ObjectClass.PRIVATE_KEY, _mark(job.label))
+        if not found:
+            is_ec = job.key_type == "ec"
+            curve = {Attribute.EC_PARAMS: encode_named_curve_parameters(f"secp{job.bits}r1")} if is_ec else {}
+            _, key = self._session.generate_keypair(
+                KeyType.EC if is_ec else KeyType.RSA,
+                None if is_ec else job.bits,
+                store=True,
+                capabilities=MechanismFlag.SIGN | MechanismFlag.VERIFY,
+                public_template={**_mark(job.label), **curve},
+                private_template={**_mark(job.label), Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False},
+            )
+            found = [key]
+        described = self._described(found[0], ())
+        if not described.public_key:
+            raise _Problem(f"{self._name} does not show the public key of {job.label}")
+        return Result(keys=(described,))
+
+    def destroy(self, job: Destroy) -> Result:
+        """Destroy both halves of a key. Labels are not unique, so the ID must be ours, too."""
+        keys = self._objects(ObjectClass.PRIVATE_KEY, _mark(job.label))
+        for each in (*keys, *self._objects(ObjectClass.PUBLIC_KEY, _mark(job.label))):
+            each.destroy()
+        return Result(destroyed=len(keys))
+
+    def sign(self, job: Sign) -> Result:
+        """Sign with the key that has this label and this public key."""
+        wanted = job.label, job.public_key
+        if wanted not in self._signers:
+            keys = self._private_keys(job.label)
+            key = next((each for each in keys if _public_half(each, [job.public_key])), None)
+            if key is None:
+                raise _Problem(f"{self._name} has {'another' if keys else 'no'} key with the label {job.label}")
+            self._signers[wanted] = key, key.key_type == KeyType.EC
+        key, is_ec = self._signers[wanted]
+        return Result(signature=_signature(key, job.hash_name, job.message, is_ec=is_ec))
+
+    def _private_keys(self, label: str) -> list[Any]:
+        return self._objects(ObjectClass.PRIVATE_KEY, {Attribute.LABEL: label})
+
+    def _objects(self, kind: ObjectClass, attributes: dict[Attribute, Any]) -> list[Any]:
+        return list(self._session.get_objects({Attribute.CLASS: kind, **attributes}))
+
+    def _described(self, key: Any, candidates: Iterable[bytes]) -> FoundKey:
+        may_leave = key[Attribute.EXTRACTABLE] or not key[Attribute.SENSITIVE]
+        return FoundKey(_public_half(key, [*candidates, *self._public_keys(key)]), may_leave)
+
+    def _public_keys(self, key: Any) -> Iterator[bytes]:
+        """Yield the public keys that may belong to a private one. Tools pair them by ID or by label."""
+        near = ({Attribute.ID: key.id}, {Attribute.LABEL: key.label})
+        for each in (key, *(one for attributes in near for one in self._objects(ObjectClass.PUBLIC_KEY, attributes))):
+            with suppress(PKCS11Error, ValueError, UnsupportedAlgorithm):
+                der = encode_ec_public_key(each) if each.key_type == KeyType.EC else encode_rsa_public_key(each)
+                yield load_der_public_key(der).public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+
+
+def _mark(label: str) -> dict[Attribute, Any]:
+    """Return the attributes of a key that caserver makes."""
+    return {Attribute.LABEL: label, Attribute.ID: hashlib.sha256(f"caserver {label}".encode()).digest()[:20]}
+
+
+def _signature(key: Any, hash_name: str, message: bytes, *, is_ec: bool) -> bytes:
+    if is_ec:  # not every token hashes for ECDSA
+        return encode_ecdsa_signature(key.sign(hashlib.new(hash_name, message).digest(), mechanism=Mechanism.ECDSA))
+    return bytes(key.sign(message, mechanism=Mechanism[f"{hash_name.upper()}_RSA_PKCS"]))
+
+
+def _public_half(key: Any, candidates: Iterable[bytes]) -> bytes:
+    """Return the candidate that verifies a signature of the key; empty if none does."""
+    if key.key_type not in {KeyType.EC, KeyType.RSA} or not isinstance(key, pkcs11.SignMixin):
+        return b""
+    is_ec = key.key_type == KeyType.EC
+    signature = _signature(key, "sha256", _TEST_MESSAGE, is_ec=is_ec)
+    for der in candidates:
+        with suppress(InvalidSignature):
+            match load_der_public_key(der):
+                case ec.EllipticCurvePublicKey() as public if is_ec:
+                    public.verify(signature, _TEST_MESSAGE, ec.ECDSA(hashes.SHA256()))
+                    return der
+                case rsa.RSAPublicKey() as public if not is_ec:
+                    public.verify(signature, _TEST_MESSAGE, padding.PKCS1v15(), hashes.SHA256())
+                    return der
+    return b""
+
+
+def _named(exc: Exception) -> str:
+    return str(exc) or type(exc).__name__
+
+
+def _done(token: Token, job: Find | Create | Destroy | Sign) -> Result:
+    match job:
+        case Sign():
+            return token.sign(job)
+        case Find():
+            return token.find(job)
+        case Create():
+            return token.create(job)
+        case Destroy():
+            return token.destroy(job)
+        case _:
+            assert_never(job)
+
+
+def _results(lines: Iterable[bytes]) -> Iterator[Result]:
+    token, decode = None, msgspec.json.Decoder(Job).decode
+    try:
+        for job in map(decode, lines):
+            signal.alarm(job.seconds + _ORPHAN_AFTER)  # ends this process
+            if isinstance(job, Login):
+                token, result = Token(job), Result()
+            else:
+                result = _done(token, job) if token else Result(problem="there is no login")
+            signal.alarm(0)
+            yield result
+    except _WRONG_PIN:
+        yield Result(problem="wrong PIN", is_wrong_pin=True)
+    except _Problem as exc:
+        yield Result(problem=str(exc))
+    except PKCS11Error as exc:
+        yield Result(problem=f"the module reports {_named(exc)}")
+
+
+def serve() -> None:
+    """Answer jobs until the input ends."""
+    jobs, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", buffering=0)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(2, 1)  # a module may print
+    with suppress(BrokenPipeError):
+        for result in _results(jobs):
+            answers.write(msgspec.json.encode(result) + b"\n")
+    signal.alarm(_ORPHAN_AFTER)
+    sys.exit(0)  # the library then closes the session
+
+
+if __name__ == "__main__":
+    serve()

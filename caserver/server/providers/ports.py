@@ -1,0 +1,187 @@
+"""Ports between the authority and the CA providers.
+
+The authority writes the replicated state; a provider only returns values. All methods can be repeated after a crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Protocol, TypeVar
+
+from msgspec import Struct, field
+
+from caserver.common.environment import PrivateKey
+from caserver.common.text.fields import Secret
+from caserver.errors import CaserverError
+from caserver.pki.certificates import LeafTemplate
+from caserver.server.state.settings.configuration import CAConfiguration, ConfigFormat
+from caserver.server.state.stored.model import CARoot, KeyName, RootID
+from caserver.server.state.views.lineage import Lineage
+
+Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
+Problem = tuple[str, str]  # code and reason, for operators
+
+T = TypeVar("T")
+
+
+class Inspection(Struct, frozen=True):
+    """Expected result of a configuration, found without changing anything."""
+
+    root_id: RootID | None  # None: a new root would be created
+    root_pem: str | None
+    warnings: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()  # policy lines for the permissions that the change uses
+    chain: tuple[str, ...] = ()  # below an external root: from the provider's highest certificate up to the root
+    others: tuple[str, ...] = ()  # further certificates of the operator, which may cross-sign the root
+    made_root: bool = False  # a cluster with this ID has generated a root at the external server
+    public_key: bytes = b""  # of an operator's key, as DER; a root for it may not exist yet
+    own_keys: tuple[str, ...] = ()  # names of existing keys at an external server that contain this cluster ID
+
+    def lineage(self, configuration: CAConfiguration) -> Lineage:
+        """Describe the issuer that ``configuration`` would have."""
+        made = ("",) if configuration.settings.has_intermediate else ()
+        return Lineage(made, self.chain, self.root_pem or "", self.others, configuration.custody)
+
+
+class Prepared(Struct, frozen=True):
+    """Certificates of a provider that is ready to sign."""
+
+    root_pem: str
+    signing_key: Secret | None  # of leaves, if the state is to keep it: PKCS#8 PEM
+    intermediates: tuple[str, ...] = ()  # PEM of those that the provider created, the issuer of leaves first
+    warnings: tuple[str, ...] = ()
+    backend: Backend = field(default_factory=dict)  # not empty if the provider keeps the key of the root
+    root_csr: str | None = None  # PEM; some providers cross-sign only a CSR made with the key of the new root
+    chain: tuple[str, ...] = ()  # as in ``Inspection``; they follow ``intermediates``
+    others: tuple[str, ...] = ()
+
+    def lineage(self, configuration: CAConfiguration) -> Lineage:
+        """Describe the issuer that was prepared for ``configuration``."""
+        return Lineage(self.intermediates, self.chain, self.root_pem, self.others, configuration.custody)
+
+
+class Health(Struct, frozen=True):
+    """State of the provider in use."""
+
+    check_again_in: float  # seconds
+    problems: tuple[Problem, ...] = ()
+    token_expires_at: float | None = None  # epoch seconds; None without a token, or if it never expires
+    issuer_missing: bool = False  # the issuer of leaves was deleted; a new intermediate is necessary
+    token_renews_at: float | None = None  # epoch seconds; None if a person must replace the token
+
+
+class SigningOrder(LeafTemplate, frozen=True, kw_only=True):
+    """One leaf to sign, as it was recorded. The serial number is 0 if the provider chooses it, and so is the validity."""
+
+    csr_pem: str  # empty if the provider needs no CSR
+
+
+class SignedLeaf(Struct, frozen=True):
+    """A signed leaf certificate."""
+
+    pem: str  # one block, final newline
+    serial: int
+
+
+class Provider(Protocol):
+    """CA keys of one configuration.
+
+    A new provider uses the root that ``prepare`` creates or finds. A later leader builds a provider for the root in the
+    replicated state instead.
+    """
+
+    async def inspect(self) -> Inspection:
+        """Find the root of the configuration without changing anything; InvalidConfig with every fault."""
+
+    async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
+        """Create the root if there is none, and an intermediate for ``epoch`` if the provider uses intermediates.
+
+        A repeated call returns the same certificates.
+        """
+
+    async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:
+        """Sign leaves; the results have the order of ``orders``, and each one can fail alone."""
+
+    async def cross_sign(
+        self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
+    ) -> str:
+        """Sign another root with the highest key of this provider, and return the certificate (PEM).
+
+        ``csr_pem`` is ``Prepared.root_csr`` of the other root. An external provider may choose serial and start itself.
+        """
+
+    async def check_health(self, now: datetime) -> Health:
+        """Renew the token if necessary, and report problems of the provider in use."""
+
+
+class Leftovers(Struct, frozen=True):
+    """Objects that a former configuration may have left at its server; their existence is not checked."""
+
+    address: str
+    namespace: str
+    path: str
+    objects: tuple[str, ...]  # descriptions for operators
+
+
+class Cleanup(Protocol):
+    """Removes what ``Provider.prepare`` created at an external server."""
+
+    def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers:
+        """Describe what ``remove`` would delete, without I/O."""
+
+    async def remove(
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
+    ) -> None:
+        """Delete the objects of ``epoch``, except those of ``keep``, the backend of the active root."""
+
+
+class OpenKey(Protocol):
+    """A CA key that is ready to sign, in this process or in a device."""
+
+    @property
+    def key(self) -> PrivateKey:
+        """The key for the functions of ``pki``. It signs only within ``use``."""
+
+    async def use(self, function: Callable[[], T]) -> T:
+        """Return the result of a pure function that signs with ``key``; it may be called twice."""
+
+
+class KeyDevice(Protocol):
+    """Keeps CA keys for all servers. Every failure is ProviderUnavailable."""
+
+    def key(self, label: str, public_key: bytes) -> OpenKey:
+        """Return a known key without I/O; ``public_key`` is a SubjectPublicKeyInfo in DER."""
+
+    async def create(self, name: KeyName, key_type: str, bits: int) -> OpenKey:
+        """Make a key, unless an earlier call has."""
+
+    async def check(self, label: str, public_key: bytes) -> None:
+        """Test a key with a signature; without a label, only log in."""
+
+    async def destroy(self, name: KeyName) -> bool:
+        """Destroy the key that ``create`` has made, and never another one; return whether it existed."""
+
+
+class ProviderFactory(ConfigFormat, Protocol):
+    """Reads the configurations of one provider, such as ``vault``, and builds it."""
+
+    cleanup: Cleanup | None = None  # None: it creates nothing outside the replicated state
+    device: KeyDevice | None = None  # for settings whose keeper is ``Keeper.DEVICE``
+
+    def build(
+        self,
+        configuration: CAConfiguration,
+        *,
+        trust_domain: str,
+        cluster_id: str,
+        root: CARoot | None,
+        signing_key: Secret | None,
+    ) -> Provider:
+        """Build a provider without I/O: for a new configuration, or for ``root`` and its open key.
+
+        Name objects by ``cluster_id``: other clusters may have the same trust domain.
+        """
+
+
+Providers = Mapping[str, ProviderFactory]  # by the name that ``Provider`` has in a configuration

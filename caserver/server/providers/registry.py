@@ -1,0 +1,41 @@
+"""The list of all providers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from caserver.common.environment import Clock, Entropy, InlineWorkers, SystemClock, SystemEntropy, Workers
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.providers.pkcs11.device import Module
+from caserver.server.providers.pkcs11.factory import Pkcs11Factory
+from caserver.server.providers.ports import Providers
+from caserver.server.providers.vault.factory import POOL_SIZE, VaultFactory
+from caserver.server.providers.vault.settings import VaultLocal
+
+
+def all_providers(
+    environ: Mapping[str, str],
+    file_dir: Path | None,
+    *,
+    clock: Clock,
+    entropy: Entropy,
+    workers: Workers,
+    new_workers: Callable[[int], Workers],
+    module: Module | None = None,
+) -> Providers:
+    """Return every provider. One that waits for a server takes threads of its own from ``new_workers``."""
+    vault = VaultLocal.from_environ(environ, file_dir=file_dir)
+    return {
+        "consul": BuiltinFactory(clock, entropy, workers),
+        "vault": VaultFactory(vault, clock=clock, entropy=entropy, workers=new_workers(POOL_SIZE)),
+        "pkcs11": Pkcs11Factory(module, clock=clock, entropy=entropy, workers=workers),
+    }
+
+
+def config_formats(environ: Mapping[str, str], file_dir: Path | None) -> Providers:
+    """Return every provider, only to read configurations."""
+    inline = InlineWorkers()
+    return all_providers(
+        environ, file_dir, clock=SystemClock(), entropy=SystemEntropy(), workers=inline, new_workers=lambda _: inline
+    )

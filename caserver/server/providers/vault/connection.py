@@ -1,0 +1,189 @@
+"""HTTP connections to one Vault server: the only user of hvac.
+
+Requests block, so worker threads run them. Every request has a deadline and a limit for its answer. Redirects are not followed;
+proxy settings and VAULT_* variables of the environment are ignored. Errors never quote the HTTP libraries, whose texts can
+contain the token.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Any
+
+import hvac
+import requests
+import requests.adapters
+import structlog
+import urllib3
+
+from caserver.common.environment import Clock
+from caserver.common.text.fields import REDACTED, Secret
+from caserver.errors import ProviderUnavailable
+from caserver.server.providers.vault.answers import Answer, is_redirect, parse_answer
+from caserver.server.providers.vault.endpoint import Endpoint
+from caserver.server.providers.vault.tls_files import Certificates, read_certificates, tls_context
+
+CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
+BODY_MAX = 8 << 20  # bytes; the longest answer is a list of thousands of issuers
+_CHUNK = 64 << 10
+
+_log = structlog.get_logger("caserver.providers.vault.connection")
+
+
+class _NoRedirects(requests.Session):
+    def get_redirect_target(self, resp: requests.Response) -> None:
+        """Ignore redirects. requests would read their whole body, even if it does not follow them."""
+
+
+class _Adapter(requests.adapters.HTTPAdapter):
+    """Uses our TLS context; requests would add its own CA certificates."""
+
+    def __init__(self, pool_size: int, context: ssl.SSLContext | None, server_name: str | None) -> None:
+        self._tls: dict[str, Any] = (
+            {"ssl_context": context, "server_hostname": server_name} if context is not None else {}
+        )
+        super().__init__(pool_connections=1, pool_maxsize=pool_size, pool_block=True)
+
+    def init_poolmanager(self, connections: int, maxsize: int, block: bool = False, **pool_kwargs: Any) -> None:  # noqa: FBT001, FBT002  the signature of requests
+        """Create pools with our TLS context."""
+        super().init_poolmanager(connections, maxsize, block=block, **pool_kwargs, **self._tls)
+
+    def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
+        """Leave the TLS context unchanged."""
+        if not verify:
+            conn.cert_reqs = "CERT_NONE"
+
+
+class Connection:
+    """Pool of connections with one set of certificates."""
+
+    def __init__(self, endpoint: Endpoint, certificates: Certificates | None, *, clock: Clock, pool_size: int) -> None:
+        self._endpoint = endpoint
+        self._certificates = certificates
+        self._clock = clock
+        self._pool_size = pool_size
+        verify = not endpoint.tls_skip_verify
+        context = None if certificates is None else tls_context(certificates, verify=verify)
+        http = _NoRedirects()
+        http.trust_env = False
+        http.verify = verify
+        for prefix in ("https://", "http://"):
+            http.mount(prefix, _Adapter(pool_size, context, endpoint.tls_server_name))
+        self._client = hvac.Client(
+            url=endpoint.address,
+            token="",  # each request has its own, because the token can change
+            verify=verify,  # requests also needs http.verify
+            session=http,
+            adapter=hvac.adapters.RawAdapter,
+            allow_redirects=False,
+            strict_http=True,
+        )
+
+    @classmethod
+    def open(cls, endpoint: Endpoint, *, clock: Clock, pool_size: int) -> Connection:
+        """Read the certificate files and prepare the pool; InvalidConfig if a file is not usable."""
+        if endpoint.tls_skip_verify and endpoint.is_https:
+            _log.warning("TLSSkipVerify is set, so any server can pretend to be Vault", address=endpoint.address)
+            urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
+        certificates = read_certificates(endpoint) if endpoint.is_https else None
+        return cls(endpoint, certificates, clock=clock, pool_size=pool_size)
+
+    def reopen(self) -> Connection | None:
+        """Return a new connection if a certificate file has changed; InvalidConfig if it is not usable."""
+        if self._certificates is None:
+            return None
+        certificates = read_certificates(self._endpoint)
+        if certificates == self._certificates:
+            return None
+        return Connection(self._endpoint, certificates, clock=self._clock, pool_size=self._pool_size)
+
+    def send(
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None,
+        *,
+        namespace: str,
+        token: Secret | None,
+        ends: float,
+    ) -> Answer:
+        """Send one request below ``/v1/``; ProviderUnavailable without a usable answer before ``ends`` (monotonic)."""
+        headers = {"Accept-Encoding": "identity"}
+        if token is not None:
+            headers["X-Vault-Token"] = token.reveal()
+        if namespace:
+            headers["X-Vault-Namespace"] = namespace
+        left = ends - self._clock.monotonic()
+        if left <= 0:
+            raise self._unavailable("did not answer in time")
+        try:
+            with self._client.adapter.request(
+                method,
+                f"/v1/{path}",
+                headers=headers,
+                json=body,
+                raise_exception=False,
+                stream=True,
+                timeout=(min(CONNECT_TIMEOUT, left), left),
+            ) as response:
+                return self._answer(response, token, ends)
+        except (requests.RequestException, urllib3.exceptions.HTTPError, OSError) as exc:
+            raise self._unavailable(_network_problem(exc)) from None  # the cause can contain the token
+        except UnicodeError:
+            raise self._unavailable("does not speak HTTP") from None
+
+    def _answer(self, response: requests.Response, token: Secret | None, ends: float) -> Answer:
+        status = response.status_code
+        if is_redirect(status):
+            return Answer(status)
+        if status == HTTPStatus.TOO_MANY_REQUESTS:
+            raise self._unavailable("refuses requests: its rate limit is reached")
+        if response.headers.get("Content-Encoding", "identity") != "identity":
+            raise self._unavailable("or its proxy compresses answers: disable compression")
+        body = self._body(response, ends)
+        if token is not None and status >= HTTPStatus.BAD_REQUEST:  # errors are shown
+            body = body.replace(token.reveal().encode(), REDACTED.encode())
+        answer = parse_answer(status, response.headers.get("Content-Type", ""), body)
+        if answer.says("client sent an http request to an https server"):
+            raise self._unavailable("expects TLS: the address must begin with https://")
+        return answer
+
+    def _body(self, response: requests.Response, ends: float) -> bytes:
+        """Read the body. The timeout of requests limits each read, so check the deadline between them."""
+        body = bytearray()
+        while chunk := response.raw.read1(_CHUNK, decode_content=False):
+            body += chunk
+            if len(body) > BODY_MAX:
+                raise self._unavailable(f"sent an answer of more than {BODY_MAX >> 20} MiB")
+            if self._clock.monotonic() > ends:
+                raise TimeoutError
+        return bytes(body)
+
+    def _unavailable(self, problem: str) -> ProviderUnavailable:
+        return ProviderUnavailable(f"Vault at {self._endpoint.address} {problem}")
+
+
+def _network_problem(error: BaseException | None) -> str:
+    """Describe a network error by the first known cause."""
+    while error is not None:
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return f"has an invalid certificate: {error.verify_message}"
+        if isinstance(error, ssl.SSLError):
+            return f"failed in the TLS handshake ({error.reason or 'unknown reason'})"
+        if isinstance(error, socket.gaierror):
+            return "cannot be reached: its host name does not resolve"
+        if isinstance(error, TimeoutError | requests.Timeout):
+            return "did not answer in time"
+        if isinstance(error, OSError) and error.strerror and not isinstance(error, requests.RequestException):
+            return f"cannot be reached: {error.strerror}"
+        error = _cause(error)
+    return "closed the connection, or does not speak HTTP"
+
+
+def _cause(error: BaseException) -> BaseException | None:
+    """Return the cause of an error; requests and urllib3 store it in different places."""
+    nested = (getattr(error, "reason", None), *error.args)
+    return next((each for each in nested if isinstance(each, BaseException)), error.__cause__ or error.__context__)

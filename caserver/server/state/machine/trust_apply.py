@@ -1,0 +1,156 @@
+"""``apply`` for the commands about trust: denied services, compromised keys, dropped links, and the key of a CSR."""
+
+from __future__ import annotations
+
+import binascii
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import assert_never
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from caserver.server.state.machine.jwt_apply import without_jwt_keys
+from caserver.server.state.machine.removals import removals_of, with_removals
+from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.stored.commands import (
+    DistrustRoot,
+    DropLinks,
+    SetCSR,
+    SetDenied,
+    SetPendingKey,
+    TrustCommand,
+)
+from caserver.server.state.stored.model import CARoot, CAState, PendingKey, RequestRecord
+from caserver.server.state.stored.results import Applied, Reason, Refused, Result
+
+Step = tuple[CAState, Result]
+
+
+def apply_trust(state: CAState, command: TrustCommand) -> Step:
+    """Return the state after ``command``, and the result."""
+    match command:
+        case SetDenied():
+            return set_denied(state, command)
+        case DistrustRoot():
+            return distrust_root(state, command)
+        case DropLinks():
+            return drop_links(state, command)
+        case SetPendingKey():
+            return set_pending_key(state, command)
+        case SetCSR():
+            return set_csr(state, command)
+        case _:
+            assert_never(command)
+
+
+def set_denied(state: CAState, command: SetDenied) -> Step:
+    """Add or remove a denied service; a repeated denial keeps its instant."""
+    refusal = refuse_duplicate(state, command.request_id)
+    if refusal is not None or not command.service:
+        return state, refusal or Refused(Reason.INVALID, "no service is named")
+    others = state.denied.delete(command.service) if command.service in state.denied else state.denied
+    denied = others.set(command.service, state.denied.get(command.service, command.at)) if command.denied else others
+    index = state.next_index
+    record = RequestRecord(command.at, index, "denied" if command.denied else "allowed")
+    requests = with_request(state, command.request_id, record)
+    return replace(state, index=index, denied=denied, requests=requests), Applied(index)
+
+
+def distrust_root(state: CAState, command: DistrustRoot) -> Step:
+    """Erase the key of a rotated-out root, also from a cleanup that does not need it. Other keys lay beside it."""
+    refusal = refuse_duplicate(state, command.request_id)
+    root = state.root(command.root_id)
+    if refusal is not None or root is None:
+        return state, refusal or Refused(Reason.NO_SUCH_ROOT, f"{command.root_id} is not listed")
+    if root.active or state.change is not None:
+        return state, Refused(Reason.CHANGE_IN_PROGRESS, "the root is active, or a change is in progress")
+    index = state.next_index
+    return replace(
+        without_other_keys(state),
+        index=index,
+        roots=tuple(distrusted(each, command.at) if each is root else each for each in state.roots),
+        cleanups=tuple(each for each in state.cleanups if each.root_id != root.id or each.backend),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "distrusted")),
+    ), Applied(index)
+
+
+def drop_links(state: CAState, command: DropLinks) -> Step:
+    """Shorten chains before a withdrawal. The epoch stays, because no leaf is replaced."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if state.change is not None:  # its chain may have these links
+        return state, Refused(Reason.CHANGE_IN_PROGRESS, f"request {state.change.request_id} is in progress")
+    if command.expect_index != state.roots_index:
+        return state, Refused(Reason.STALE_INDEX, f"roots or configuration changed at {state.roots_index}")
+    index, roots = state.next_index, []
+    for root in state.roots:
+        kept = tuple(pem for pem in root.intermediates if (root.id, pem) not in command.links)
+        dropped = dict.fromkeys((*(root.dropped or ()), *(pem for pem in root.intermediates if pem not in kept)))
+        roots.append(replace(root, intermediates=kept, dropped=tuple(dropped) or UNSET, modify_index=index))
+    return replace(
+        state,
+        index=index,
+        roots=tuple(roots),
+        roots_index=index,
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "shortened")),
+    ), Applied(index)
+
+
+def set_pending_key(state: CAState, command: SetPendingKey) -> Step:
+    """Store or discard the key of a CSR. A stored key is never replaced: its CSR may be on its way."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if command.key is not None and state.pending_key is not UNSET:
+        return state, Refused(Reason.INVALID, "there is a CSR already")
+    if command.key is None and state.change is not None:  # it may have a copy of the key
+        return state, Refused(Reason.CHANGE_IN_PROGRESS, "try again in a moment")
+    index = state.next_index
+    record = RequestRecord(command.at, index, "created" if command.key else "discarded")
+    requests = with_request(state, command.request_id, record)
+    return replace(
+        without_pending_key(state), index=index, pending_key=command.key or UNSET, requests=requests
+    ), Applied(index)
+
+
+def set_csr(state: CAState, command: SetCSR) -> Step:
+    """Replace the CSR, and keep its key. So a certificate for the former CSR stays usable."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if state.pending_key is UNSET or state.pending_key.public_key != command.public_key:
+        return state, Refused(Reason.INVALID, "the CSR was used or discarded; ask for a new one")
+    index = state.next_index
+    requests = with_request(state, command.request_id, RequestRecord(command.at, index, "changed"))
+    pending = replace(state.pending_key, csr=command.csr)
+    return replace(state, index=index, pending_key=pending, requests=requests), Applied(index)
+
+
+def without_other_keys(state: CAState) -> CAState:
+    """Discard the keys that were stored beside a compromised one: those of the CSR and of JWT-SVIDs."""
+    return without_jwt_keys(without_pending_key(state))
+
+
+def without_pending_key(state: CAState) -> CAState:
+    """Discard the key of the CSR, so that no restore brings it back."""
+    if state.pending_key is UNSET:
+        return state
+    removals = removals_of(state)
+    discarded = (*removals.discarded_keys, state.pending_key.public_key)
+    return with_removals(replace(state, pending_key=UNSET), replace(removals, discarded_keys=discarded))
+
+
+def pending_after(state: CAState, certificates: Sequence[str]) -> PendingKey | UnsetType:
+    """Return the key of the CSR, unless one of the certificates has it. A parser could differ between releases."""
+    if state.pending_key is UNSET:
+        return UNSET
+    for pem in certificates:
+        body = "".join(line for line in pem.splitlines() if "-" not in line)
+        with suppress(ValueError):
+            if state.pending_key.public_key in binascii.a2b_base64(body):
+                return UNSET
+    return state.pending_key
+
+
+def distrusted(root: CARoot, at: int) -> CARoot:
+    """Return a root without its key, marked as compromised."""
+    return replace(root, sealed_key=None, key_name=UNSET, distrusted_at=at)

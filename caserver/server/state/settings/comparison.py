@@ -1,0 +1,114 @@
+"""The settings of a CA configuration by their names in ``Config``, and the difference between two configurations.
+
+Step 1 of a rotation: plan the change.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from caserver.common.text.fields import REDACTED, Secret, fold, format_go_duration
+from caserver.common.text.pem import meaning
+from caserver.pki.dns_names import template_of
+from caserver.server.state.settings.configuration import (
+    DEFAULT_PROVIDER,
+    INITIAL_DEFAULTS,
+    OWN_ROOT_KEYS,
+    CAConfiguration,
+    same_meaning,
+)
+
+# Key -> field of Effective.
+_DURATIONS = {
+    "LeafCertTTL": "leaf_ttl",
+    "IntermediateCertTTL": "intermediate_ttl",
+    "RootCertTTL": "root_ttl",
+    "RotationPeriod": "rotation_period",
+}
+_OTHERS = {
+    "AutoRotate": "auto_rotate",
+    "PrivateKeyType": "private_key_type",
+    "PrivateKeyBits": "private_key_bits",
+    "CSRMaxPerSecond": "csr_max_per_second",
+    "CSRMaxConcurrent": "csr_max_concurrent",
+}
+
+
+class SettingChange(Struct, frozen=True, forbid_unknown_fields=True):
+    """One changed setting; both values as text, secrets redacted, and empty if there is none."""
+
+    key: str
+    former: str
+    wanted: str
+    omitted: bool = False  # the new configuration does not name it, so it returns to its default
+
+
+def changes(former: CAConfiguration, wanted: CAConfiguration) -> tuple[SettingChange, ...]:
+    """Return the settings whose values differ, however they are spelled."""
+    before, after = _values(former), _values(wanted)
+    named, was_named = _names(wanted), _names(former)
+    return tuple(
+        SettingChange(
+            key,
+            _shown(key, before.get(key)),
+            _shown(key, after.get(key)),
+            omitted=fold(key) in was_named - named and key not in OWN_ROOT_KEYS and former.provider == wanted.provider,
+        )
+        for key in {**before, **after}
+        if (before.get(key) or None) != (after.get(key) or None)  # "", False and 0 are equal to no value
+    )
+
+
+def not_in_force(file: CAConfiguration, stored: CAConfiguration) -> tuple[str, ...]:
+    """Return the keys that a settings file sets to values that are not in force. Absent keys and defaults do not count."""
+    if same_meaning(file, stored):
+        return ()
+    if file.provider not in {stored.provider, DEFAULT_PROVIDER}:
+        return ("ca_provider",)
+    differing = {fold(each.key) for each in changes(stored, file)}
+    return tuple(
+        key for key, value in file.given.items() if fold(key) in differing and INITIAL_DEFAULTS.get(key) != value
+    )
+
+
+def short_duration(seconds: float) -> str:
+    """Return a duration without its zeros: ``72h`` for ``72h0m0s``."""
+    text = format_go_duration(seconds)
+    text = text.removesuffix("0s") if text.endswith("m0s") else text
+    return text.removesuffix("0m") if text.endswith("h0m") else text
+
+
+def _values(configuration: CAConfiguration) -> dict[str, object]:
+    """Return all settings by key; equal values mean the same."""
+    effective, private_key = configuration.effective, configuration.private_key
+    values: dict[str, object] = {"Provider": configuration.provider, "TrustDomain": configuration.trust_domain}
+    values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
+    values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
+    values["LeafCommonName"] = template_of(effective.subject_domain) if effective.subject_domain else ""
+    values["RootCert"] = configuration.root_cert and [meaning(configuration.root_cert)]
+    values["PrivateKey"] = private_key and Secret(meaning(private_key.reveal()))
+    values["KeyLabel"] = name.label if (name := configuration.key_name) and not name.made else None
+    values |= configuration.settings.values
+    return {**values, "ForceWithoutCrossSigning": configuration.force_without_cross_signing}
+
+
+def _names(configuration: CAConfiguration) -> set[str]:
+    return {fold(key) for key, value in configuration.given.items() if value not in (None, "")}
+
+
+def _shown(key: str, value: object) -> str:
+    match value:
+        case None:
+            return ""
+        case bool():
+            return "true" if value else "false"
+        case Secret():
+            return REDACTED
+        case list():
+            return "a certificate"
+        case int() if key in _DURATIONS:
+            return short_duration(value)
+        case float():
+            return f"{value:g}"
+        case _:
+            return str(value)

@@ -1,0 +1,446 @@
+"""The holders of all services, each with its last leaf and its reports. Pure functions.
+
+A holder has received a leaf that is still valid. Receipts say who got a leaf, and from level 4 on the ledger names the sender
+of each CSR, too. A leaf with neither has an unknown holder. An agent that has announced reports moves only by
+them, so a stand-in replaces a report that the servers have lost. ``evidence`` judges the holders.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from functools import cached_property
+from math import ceil, inf
+from operator import attrgetter
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from caserver.common.text.quoting import first_few
+from caserver.pki.certificates import format_time
+from caserver.pki.effect_report import TRANSIENT, tag_of_id
+from caserver.server.state.machine.ledger import hour_is_over
+from caserver.server.state.machine.removals import removals_of
+from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
+from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, NAMES_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
+from caserver.server.state.views.contacts import is_shared, machines, successors
+from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.pods import PodReceipt, named_signers
+from caserver.server.state.views.receipt import Receipt, read_ledger_name
+from caserver.server.state.views.reported import Goal, LostReport, Reported
+
+# A few milliseconds of work. A leaf needs several turns of the leader's event loop, so longer steps would starve the fleet.
+_AT_ONCE = 200  # receipts, batches, reports or holders
+_NAMED_MAX = 3  # hosts in a reason
+
+AFTER_RESTORE = (
+    "a holder that got its first leaf after the restored backup is known only if it reports; one that does not run, or "
+    "whose token the backup lacks, is cut off and keeps the old roots"
+)
+
+_Key = tuple[str, str]  # service and holder
+
+
+def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name: str = "") -> str:
+    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token or key.
+
+    ``name`` replaces the address of a caller that knows a better one. A host has a name of its own.
+    """
+    place = f"on {name}" if name else f"at {address}"
+    if token is None or token.accessor_id == ANONYMOUS_ID:
+        return f"caller {place}" if name else f"address {address}"
+    if token.auth_method == HOST_METHOD:
+        return f"host {token.subject} at {address}" if level >= NAMES_LEVEL else f"host {token.subject}"
+    if token.auth_method:
+        return f"login {token.auth_method}/{token.subject} {place}"
+    return f"token {token.accessor_id} {place}"
+
+
+def account_of(holder: str) -> str:
+    """Return the host, token or login of a holder, without the address or the name that it can choose."""
+    return " ".join(_caller(holder))
+
+
+def without_name(holder: str) -> str:
+    """Return a holder without the name that it has given itself."""
+    return holder.partition(" on ")[0]
+
+
+class Holding(Struct, frozen=True, gc=False):
+    """One holder of one service."""
+
+    service: str
+    holder: str  # as in receipts; a host has no address unless its key is shared
+    name: str  # for operators
+    leaf: Receipt  # the last one that it got
+    reports: tuple[Reported, ...] = ()  # the latest first
+    has_receipt: bool = True  # otherwise only the ledger knows of the leaf, and a report or receipt is due
+    last_contact: int = 0  # epoch seconds
+    host_id: str = ""
+
+
+class Census(Struct):
+    """All holders, and those that depend on former roots. The dictionaries but ``unlisted`` are by service."""
+
+    holdings: list[Holding] = field(default_factory=list)  # without the deleted ones
+    behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> its leaf under a former root
+    deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
+    unknown: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # root ID -> a leaf of unknown holders
+    moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
+    unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger lacks leaves under it
+    restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
+    clones: dict[_Key, str] = field(default_factory=dict)  # service, root ID -> the host that makes it unknown
+    deleted_accounts: dict[str, set[str]] = field(default_factory=dict)  # root ID -> those in ``deleted``
+    pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
+    pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
+    pod_signers: tuple[str, ...] = ()  # whose calls have set that time
+    recorded: list[Receipt] = field(default_factory=list)  # last leaves of the holders that only the ledger knows
+    lost: list[Reported] = field(default_factory=list)  # stand-ins for the reports that the servers have lost
+    has_transients: bool = False  # only the ledger knows of a leaf that ends with its process
+    has_gaps: bool = False  # some live leaves have a holder that is not in ``holdings``, and may still report
+    running_for: float = inf  # seconds in which holders could report
+    remembered_from: float = inf  # index of the first leaf that the servers have in memory
+    is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
+
+    @property
+    def awaits_reports(self) -> bool:
+        """Whether a running process may be missing, because it has not reported since the servers started."""
+        is_unheard = any(not (each.has_receipt or each.reports) for each in self.holdings)
+        return bool(is_unheard or self.lost or self.has_gaps or self.has_transients)
+
+    def old_leaves(self, service: str) -> list[LeafBatch]:
+        """Return the leaves under former roots that a service uses, or may use."""
+        return [*self.behind.get(service, {}).values(), *self.unknown.get(service, {}).values()]
+
+    def doubt(self, root_ids: Collection[str] = ()) -> str:
+        """Return why further holders may depend on these roots, by default on any; empty if all are known."""
+        reasons = sorted({why for root_id, why in self.unlisted.items() if not root_ids or root_id in root_ids})
+        unknown = ((service, root_id) for service, leaves in self.unknown.items() for root_id in leaves)
+        causes = {self.clones.get(each, "") for each in unknown if not root_ids or each[1] in root_ids}
+        if hosts := sorted(causes - {""}):
+            reasons.append(
+                f"several machines at one address use the key of host {', '.join(hosts[:_NAMED_MAX])}; "
+                "give each of them a new join string, then delete that host"
+            )
+        if "" in causes:
+            reasons.append(
+                "some leaves have no record of their holders, as after a server failure; the log names only the senders "
+                f"of CSRs, and only from cluster level {HOLDERS_LEVEL} on"
+            )
+        if reasons and self.pod_renewal:
+            minutes = ceil(self.pod_renewal / 60)
+            reasons.append(f"restart all pods from before the rotation, or wait until {minutes} min after it")
+            reasons += [named_signers(self.pod_signers)] if self.pod_signers else []
+        return "; ".join(reasons)
+
+    def take(
+        self,
+        state: CAState,
+        receipts: Iterable[Receipt],
+        reports: Iterable[Reported] = (),
+        *,
+        heard: Collection[str],
+        restored_at: int,
+        now: int,
+        complete: Collection[str] = (),
+    ) -> Iterator[None]:
+        """Fill a census that has only the facts of pods and of this server; yields after every few milliseconds of work.
+
+        ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
+        ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
+        """
+        count = _Count(self, state, now)
+        yield from count.read_receipts(receipts, heard)
+        yield from count.read_ledger(complete)
+        count.note_restore(restored_at)
+        is_exact = not (self.restored or self.unlisted) and all(root.id in complete for root in state.roots)
+        yield from count.read_reports(reports, is_exact=is_exact)
+        yield from count.sort()
+        count.note_missing_hosts()
+
+
+class _Count:
+    """The work on one census."""
+
+    def __init__(self, census: Census, state: CAState, now: int) -> None:
+        self._census, self._state, self._now = census, state, now
+        self._active: str = state.active_root.id if state.active_root else ""
+        self._former = {root.id for root in state.roots if not root.active}
+        self._renamed = successors(state.acl)
+        self._holders: dict[str, tuple[str, str]] = {}  # results of ``_merged``
+        self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
+        self._latest = dict[_Key, Receipt]()
+        self._arrived = dict[_Key, float]()  # first receipt under the active root
+        self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
+        self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
+        self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
+        self._first_orders = dict[tuple[_Key, str], float]()  # the time of the earliest of those
+        self._transient = set[_Key]()  # have such a leaf, which ends with its process
+        self._unannounced = Counter[_Key]()  # index of the latest order without a reporter
+        self._reports = defaultdict[_Key, list[Reported]](list)
+
+    def read_receipts(self, receipts: Iterable[Receipt], heard: Collection[str]) -> Iterator[None]:
+        """Find the last leaf that each holder got."""
+        latest, active = self._latest, self._active
+        for done, each in enumerate(receipts, 1):
+            key = self._key(each)
+            if not each.cache or (not each.holder and each.cache in heard):
+                self._accounted[each.index, each.service] += 1
+            is_over = each.not_after <= self._now and each.root_id != active  # an earlier leaf may live longer
+            if each.is_held and not (is_over or isinstance(each, PodReceipt)) and each.at >= latest.get(key, each).at:
+                latest[key] = each
+            if each.is_held and each.root_id == active:
+                self._arrived[key] = min(each.first_at, self._arrived.get(key, each.first_at))
+            if done % _AT_ONCE == 0:
+                yield
+        # A pod is behind as long as one of its leaves is.
+        pods = sorted(self._census.pods, key=lambda each: each.root_id != active)
+        latest |= {(each.service, each.holder): each for each in pods}
+
+    def read_ledger(self, complete: Collection[str]) -> Iterator[None]:
+        """Find the leaves that lack receipts, or are missing in the ledger."""
+        state, now = self._state, self._now
+        missing = {root.id: Counter(dict(root.live_by_hour)) for root in state.roots if root.id not in complete}
+        batches = (batch for within in state.ledger.hours.values() for batch in within.batches.values())
+        for done, batch in enumerate(batches if missing else (), 1):
+            if isinstance(batch, HeldBatch):
+                self._note_unannounced(batch)
+            if batch.root_id in missing:
+                missing[batch.root_id][batch.not_after // HOUR] -= len(batch.services)
+                self._accounted.subtract((batch.index, service) for service in batch.services)
+                for place, service in enumerate(batch.services if batch.not_after > now else ()):
+                    if self._accounted[batch.index, service] < 0:
+                        self._without_receipt(batch, place)
+            if done % _AT_ONCE == 0:
+                yield
+        for root_id, hours in missing.items():
+            if root_id != self._active and not all(hour_is_over(hour, now) for hour in +hours):
+                self._census.unlisted[root_id] = "the ledger is full and has dropped leaves"
+
+    def _note_unannounced(self, batch: HeldBatch) -> None:
+        for service, (holder, reporter) in zip(batch.services, map(read_ledger_name, batch.holders), strict=False):
+            if holder and not reporter:
+                key = service, self._merged(holder)[0]
+                self._unannounced[key] = max(batch.index, self._unannounced[key])
+
+    def _without_receipt(self, batch: LeafBatch, place: int) -> None:
+        service = batch.services[place]
+        holder, reporter = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
+        if not holder:
+            self._census.has_gaps = True
+            self._note_unknown(service, batch)
+            return
+        times, at = (batch.not_before, batch.not_after), batch.issued_at
+        leaf = Receipt(service, batch.serials[place] or 0, batch.root_id, batch.index, *times, holder, "", at, at)
+        key = self._key(leaf)
+        if reporter == TRANSIENT:
+            self._transient.add(key)
+            return
+        for found in (self._recorded, *([self._recorded_old] if batch.root_id != self._active else [])):
+            found[key] = max(leaf, found.get(key, leaf), key=attrgetter("index"))
+        if reporter:
+            self._announced[key, reporter] = max(
+                leaf, self._announced.get((key, reporter), leaf), key=attrgetter("index")
+            )
+            self._first_orders[key, reporter] = min(at, self._first_orders.get((key, reporter), at))
+
+    def _note_unknown(self, service: str, batch: LeafBatch) -> None:
+        if batch.root_id != self._active:
+            leaves = self._census.unknown.setdefault(service, {})
+            leaves[batch.root_id] = max(batch, leaves.get(batch.root_id, batch), key=attrgetter("index"))
+
+    def note_restore(self, restored_at: int) -> None:
+        """Find the roots that may have signed leaves after the restored backup.
+
+        Running agents report these leaves, and other clients follow a rotation by themselves. Pods and the agents of Consul
+        do neither. Below level 4, the ledger does not even name the holders from before the backup.
+        """
+        census, state = self._census, self._state
+        for root in state.roots:
+            if root.create_index <= state.restored_index and self._now < restored_at + root.leaf_ttl_max:
+                census.restored.add(root.id)
+                is_open = census.pod_renewal or root.create_index == TAKEN_OVER or state.level < HOLDERS_LEVEL
+                if is_open and not root.active:
+                    census.unlisted[root.id] = (
+                        "leaves of Consul, or from after the restored backup, are not in the ledger"
+                    )
+
+    def note_missing_hosts(self) -> None:
+        """Find the hosts that ran before the restored backup, and have not called since. They may have renewed their leaves."""
+        census, state = self._census, self._state
+        if not (roots := census.restored - {self._active, *census.unlisted}):
+            return
+        known = {each.host_id for each in census.holdings}
+        missing = [
+            f"{host_title(host)} (last contact: {format_time(host.proved_at)})"
+            for host in state.acl.hosts.values()
+            if host.modify_index <= state.restored_index and host.id not in known
+            if any(each.at > each.first_at for each in host.contacts or ())  # a join alone makes no holder
+        ]
+        if missing:
+            hosts = first_few(sorted(missing), _NAMED_MAX)
+            why = f"these hosts may have leaves from after the restored backup, so start their agents or delete them: {hosts}"
+            census.unlisted |= dict.fromkeys(roots, why)
+
+    def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
+        """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without one is no holder."""
+        having = {(service, account_of(holder)) for service, holder in self._latest} if is_exact else ()
+        lost = [
+            report
+            for (key, reporter), leaf in self._announced.items()
+            for report in [LostReport.of(leaf, reporter)]
+            if not (leaf.index < self._unannounced[key] and report.yields_to_order(self._now))
+        ]
+        census, processes = self._census, set[tuple[str, ...]]()
+        for done, each in enumerate(sorted([*reports, *lost], key=attrgetter("at"), reverse=True), 1):
+            holder = self._merged(each.holder)[0]
+            account = account_of(holder)
+            # A process whose address has changed has left a report under its former name.
+            is_replaced = (process := _process(each.service, holder, each.reporter)) in processes
+            order = self._announced.get(((each.service, holder), each.reporter))
+            if not (each.is_void and order and order.at > each.seen_at):  # otherwise the name is in use again
+                processes.add(process)
+            is_over = (
+                each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
+            )
+            if not is_over and (not is_replaced or (each.obstacle_at(self._now) and holder != account)):
+                ordered_at = self._first_orders.get(((each.service, holder), each.reporter), inf)
+                self._reports[each.service, holder].append(
+                    replace(each, since=ordered_at) if ordered_at < each.since else each
+                )
+            if done % _AT_ONCE == 0:
+                yield
+        # A transient process reports again if it still runs. Nothing else tells whether it does.
+        census.has_gaps |= any(key not in self._reports and key not in self._latest for key in self._transient)
+        census.has_transients = bool(self._transient)
+
+    def sort(self) -> Iterator[None]:
+        """Enter each holder as moved, behind or deleted."""
+        state = self._state
+        deleted_tokens = set(removals_of(state).tokens or ())
+        for done, key in enumerate(self._latest | self._recorded | self._reports, 1):
+            for holding in self._holdings(key):
+                leaf = holding.leaf
+                old = self._old_leaf(holding)
+                if is_deleted(state, leaf, deleted_tokens) or _lacks_service(state, *key):
+                    self._note_deleted(holding, old)
+                else:
+                    self._note_holder(holding, old)
+            if done % _AT_ONCE == 0:
+                yield
+
+    def _note_deleted(self, holding: Holding, old: LeafBatch | None) -> None:
+        if old is not None:
+            self._census.deleted.setdefault(holding.service, {})[holding.name] = old
+            self._census.deleted_accounts.setdefault(old.root_id, set()).add(account_of(holding.holder))
+
+    def _note_holder(self, holding: Holding, old: LeafBatch | None) -> None:
+        census, key, leaf = self._census, (holding.service, holding.holder), holding.leaf
+        if holding.reports or leaf.not_after > self._now:
+            census.holdings.append(holding)
+            census.lost += (each for each in holding.reports if isinstance(each, LostReport))
+        if old is not None:
+            census.behind.setdefault(holding.service, {})[holding.name] = old
+        elif holding.reports or holding.has_receipt:
+            at = max([int(self._arrived.get(key, leaf.first_at)), *(each.moved_at for each in holding.reports)])
+            census.moved_at[holding.service] = max(at, census.moved_at.get(holding.service, 0))
+        elif (former := self._recorded_old.get(key)) is not None:  # it has asked for a new leaf, and may not have it
+            self._note_unknown(holding.service, former.batch)
+
+    def _holdings(self, key: _Key) -> Iterator[Holding]:
+        """Yield the holder of a key. A program that reads the cache of a server counts apart from one that reports."""
+        (service, holder), reports = key, tuple(self._reports.get(key, ()))
+        got, old = self._latest.get(key), self._recorded_old.get(key)
+        leaf = got or self._recorded.get(key) or _claimed(reports[0], self._active)
+        if got is not None and old is not None and old.index > got.index:
+            leaf = old
+        has_receipt = leaf is got
+        if key in self._recorded and not has_receipt:
+            self._census.recorded.append(leaf)
+            # A later leaf would have a receipt if it had been sent.
+            has_receipt = self._unannounced[key] == leaf.index < self._census.remembered_from
+        kind, host_id = _caller(holder)
+        host = self._state.acl.host(host_id) if kind == "host" else None
+        name = holder.replace(host_id, host_title(host), 1) if host else holder
+        name = leaf.pod.title if isinstance(leaf, PodReceipt) else name
+        times = int(leaf.at), host.proved_at if host else 0, *(each.seen_at for each in reports)
+        contact = min(self._now, max(times))
+        if reports and leaf.cache:
+            yield Holding(service, holder, name, leaf, (), last_contact=contact, host_id=host.id if host else "")
+        yield Holding(service, holder, name, leaf, reports, has_receipt, contact, host.id if host else "")
+
+    @cached_property
+    def _goal(self) -> Goal:
+        return Goal.of_rotation(self._state)
+
+    def _old_leaf(self, holding: Holding) -> LeafBatch | None:
+        """Return the leaf by which a holder depends on a former root; None if it has moved."""
+        leaf = holding.leaf
+        if not holding.reports:
+            return None if leaf.root_id == self._active else leaf.batch
+        report = next(filter(self._goal.lacking, self._goal.running(holding.reports, self._now)), None)
+        if report is None:
+            return None
+        former = [root.id for root in sorted(self._state.roots, key=lambda root: -root.epoch) if not root.active]
+        named = (each for each in former if tag_of_id(each) in (*report.path[:1], *report.roots))
+        root_id = leaf.root_id if leaf.root_id != self._active else next(named, former[0] if former else "")
+        return replace(leaf, root_id=root_id).batch if root_id else None
+
+    def _key(self, leaf: Receipt) -> _Key:
+        """Return service and holder of a leaf. Machines that share key and address cannot be told apart."""
+        holder, clones = self._merged(leaf.holder)
+        if clones and leaf.root_id in self._former and leaf.not_after > self._now:
+            self._census.unknown.setdefault(leaf.service, {})[leaf.root_id] = leaf.batch
+            self._census.clones[leaf.service, leaf.root_id] = clones
+        return leaf.service, holder
+
+    def _merged(self, holder: str) -> tuple[str, str]:
+        """Return the holder of a caller, and the title of its host if several machines at one address use its key.
+
+        A host may change its address, so that counts only if its key is shared.
+        """
+        if (known := self._holders.get(holder)) is not None:
+            return known
+        (kind, name), found = _caller(holder), (holder, "")
+        if kind == "host" and ((host := self._state.acl.host(name)) is None or not is_shared(host)):
+            found = f"host {self._renamed.get(name, name)}", ""
+        elif kind == "host" and host is not None:
+            addresses = [each.address for each in machines(host)]
+            found = holder, host_title(host) if len(set(addresses)) < len(addresses) else ""
+        self._holders[holder] = found
+        return found
+
+
+def _process(service: str, holder: str, reporter: str) -> tuple[str, ...]:
+    """Name the process that reports on a service, whatever its address."""
+    return service, account_of(holder), holder.partition(" on ")[2], reporter
+
+
+def _claimed(report: Reported, root_id: str) -> Receipt:
+    """Return a stand-in for a leaf that only its holder knows, as after a restore."""
+    at = report.seen_at
+    return Receipt(report.service, 0, root_id, 0, at, report.not_after, report.holder, "", at, at)
+
+
+def _caller(holder: str) -> tuple[str, str]:
+    """Return the first two words of a holder, such as ``host`` and its ID."""
+    kind, _, rest = holder.partition(" ")
+    return kind, rest.partition(" ")[0]
+
+
+def is_deleted(state: CAState, receipt: Receipt, deleted_tokens: Collection[str]) -> bool:
+    """Return whether an operator has deleted the host or token that got a leaf."""
+    kind, name = _caller(receipt.holder)
+    if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
+        return receipt.index > state.restored_index or not state.restored_index or name in removals_of(state).hosts
+    return kind == "token" and name in deleted_tokens and name not in state.acl.tokens  # a restore may bring it back
+
+
+def _lacks_service(state: CAState, service: str, holder: str) -> bool:
+    """Return whether a host may no longer get leaves of a service, after an update or a new join."""
+    (kind, name), mode = _caller(holder), state.acl.mode
+    if kind != "host" or not (mode and mode.enabled) or mode.default_allow or (host := state.acl.host(name)) is None:
+        return False
+    return service not in host.services and service.removesuffix("-sidecar-proxy") not in host.services

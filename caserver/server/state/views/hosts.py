@@ -1,0 +1,49 @@
+"""Finds and names hosts. Pure functions."""
+
+from __future__ import annotations
+
+import re
+
+from caserver.common.text.quoting import printable
+from caserver.errors import Conflict, InvalidRequest, NotFound
+from caserver.server.state.stored.acl import ACLState
+from caserver.server.state.stored.login import Host
+
+NAME_MAX = 100  # characters
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_SHOWN = 5  # IDs in a message
+_LIST = "`caserver acl host list` shows names and IDs"
+
+
+def find_host(acl: ACLState, name_or_id: str) -> Host:
+    """Return the host or join token with this name or whole ID, in any case; InvalidRequest or NotFound."""
+    if not name_or_id.strip():
+        raise InvalidRequest(f"the name of the host is empty; {_LIST}")
+    shown = printable(name_or_id[:100])
+    found = [host] if (host := acl.host(name_or_id.lower())) else acl.hosts_named(name_or_id)
+    if not found:
+        raise NotFound(f'no host has the name or ID "{shown}"; {_LIST}')
+    if len(found) > 1:
+        ids = ", ".join(sorted(each.id for each in found)[:_SHOWN])
+        raise InvalidRequest(f'{len(found)} hosts or join tokens have the name "{shown}"; give one ID: {ids}')
+    return found[0]
+
+
+def check_name(acl: ACLState, name: str, host_id: str) -> None:
+    """Raise InvalidRequest or Conflict unless the host with this ID may get this name."""
+    if len(name) > NAME_MAX or not _NAME.fullmatch(name) or _ID.fullmatch(name.lower()):
+        raise InvalidRequest(
+            f'the host name "{printable(name[:NAME_MAX])}" is not valid; use 1 to {NAME_MAX} letters, digits, '
+            "'.', '-' and '_', begin with a letter or digit, and use no UUID"
+        )
+    if others := sorted(each.id for each in acl.hosts_named(name) if each.id != host_id):
+        raise Conflict(
+            f'a host or join token has the name "{name}" already; choose another name, '
+            f"or first run: caserver acl host delete -id={others[0]}"
+        )
+
+
+def host_title(host: Host) -> str:
+    """Return what messages call a host: its name, or its description and ID."""
+    return host.name or (f"{printable(host.description)} ({host.id})" if host.description else host.id)

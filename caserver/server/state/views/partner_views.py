@@ -1,0 +1,132 @@
+"""The confirmations of this cluster's bundle by partners, and the warnings of plans about them. Pure functions.
+
+Only another caserver confirms anything. ``apply`` must not use this module: certificates are parsed here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+
+from caserver.common.text.quoting import first_few
+from caserver.pki import ca_list
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.machine.removals import named_roots
+from caserver.server.state.stored.federation import Confirmed, Partner
+from caserver.server.state.stored.model import CAState
+
+REFRESH_HINT = 60  # seconds after which other programs should fetch the bundle again
+CONFIRMED_WITHIN = 20  # seconds in which a caserver fetches a change, and this cluster its confirmation
+POLLED_WITHIN = REFRESH_HINT + 15  # seconds in which such a program has a change, and has passed it on
+READERS = (
+    f"other programs fetch our SPIFFE bundle, as at a bundle_endpoint. They confirm nothing, so they get {POLLED_WITHIN} s for "
+    f"the new root, and accept leaves under the old one for up to {REFRESH_HINT} s after its withdrawal"
+)
+_CHECK = "see: caserver connect ca partner list"
+
+fingerprint = lru_cache(maxsize=1024)(ca_list.fingerprint)
+
+
+def confirmed_by(partner: Partner) -> Confirmed | None:
+    """Return the last confirmation of a partner; None if it cannot confirm, or does not trust this cluster."""
+    return partner.remote.confirmed if partner.remote else None
+
+
+def lacks_root(state: CAState, partner: Partner) -> bool:
+    """Return whether a partner trusts this cluster, but has not confirmed the active root."""
+    confirmed, active = confirmed_by(partner), state.active_root
+    return confirmed is not None and active is not None and fingerprint(active.pem) not in confirmed.roots
+
+
+def trusts_withdrawn(state: CAState, partner: Partner) -> bool:
+    """Return whether the last confirmation of a partner has a withdrawn root."""
+    confirmed = confirmed_by(partner)
+    return confirmed is not None and any(fingerprint(each.pem) in confirmed.roots for each in named_roots(state))
+
+
+def arrears(state: CAState, partner: Partner) -> list[str]:
+    """Say which changes of this cluster a partner has not confirmed."""
+    if (confirmed := confirmed_by(partner)) is None:
+        return []
+    keys = {each.id for each in state.jwt.published} if state.jwt else set()
+    found = {
+        "lacks the active root": lacks_root(state, partner),
+        "trusts a withdrawn root": trusts_withdrawn(state, partner),
+        "has other JWT keys": bool(confirmed.authorities) and keys != set(confirmed.jwt_keys),
+    }
+    return [text for text, applies in found.items() if applies]
+
+
+def lacking_root(state: CAState) -> list[str]:
+    """Return the trust domains whose services would reject leaves without a cross-signed certificate."""
+    return [each.trust_domain for each in partners_of(state) if lacks_root(state, each)]
+
+
+def lacking_authority(state: CAState, authority: str) -> list[str]:
+    """Return the trust domains that have not seen this CA of HTTPS as the current one."""
+    found = ((each.trust_domain, confirmed_by(each)) for each in partners_of(state))
+    return [domain for domain, confirmed in found if confirmed and confirmed.authorities[:1] not in ((), (authority,))]
+
+
+def polling_time(state: CAState) -> int:
+    """Return the seconds after which partners that fetch the bundle by a standard profile should have a change."""
+    return POLLED_WITHIN if any(map(may_poll, partners_of(state))) else 0
+
+
+def may_poll(partner: Partner) -> bool:
+    """Return whether a partner may fetch our bundle by a standard profile."""
+    confirmed = confirmed_by(partner)
+    return partner.endpoint.profile.startswith("https") or (confirmed is not None and not confirmed.authorities)
+
+
+def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[str]:
+    """Say what a new root means for partners."""
+    if not is_cross_signed and (names := _names(each for each in partners_of(state) if may_trust(each))):
+        yield f"services of the partners {names} reject the new leaves until they have the new root; {_CHECK}"
+    elif names := first_few(lacking_root(state)):
+        yield f"the partners {names} have not even confirmed the present root; {_CHECK}"
+    if names := _names(each for each in partners_of(state) if each.remote is None):
+        yield (
+            f"the partners {names} confirm nothing. Unless they fetch our bundle by themselves, give them the new one "
+            "while leaves are cross-signed: caserver connect ca partner export"
+        )
+
+
+def withdrawal_warnings(state: CAState) -> Iterator[str]:
+    """Say what partners may not have seen when a root leaves."""
+    if names := first_few(lacking_root(state)):
+        yield (
+            f"the partners {names} have not confirmed the active root. Until they fetch our bundle, their services "
+            f"reject all our leaves without the old root, and accept those under it; {_CHECK}"
+        )
+    yield from _unconfirmed_withdrawal(state)
+    if names := _names(each for each in partners_of(state) if confirmed_by(each)):
+        yield f"the partners {names} drop the old root within a minute after the withdrawal, if they reach us; {_CHECK}"
+
+
+def _unconfirmed_withdrawal(state: CAState) -> Iterator[str]:
+    if names := _names(each for each in partners_of(state) if each.remote is None):
+        yield (
+            f"the partners {names} confirm nothing. With only our former bundle, they accept leaves under the old root, "
+            f"and reject all others. Programs fetch it every {REFRESH_HINT} s. If one has a file, give it a new one now, "
+            "and again at the end: caserver connect ca partner export"
+        )
+
+
+def revocation_warnings(state: CAState) -> Iterator[str]:
+    """Say what a revocation cannot see at partners. Those that it waits for are listed as holders."""
+    yield from _unconfirmed_withdrawal(state)
+    if names := _names(each for each in partners_of(state) if confirmed_by(each)):
+        yield (
+            f"the servers of the partners {names} confirm the withdrawal, but their hosts do not; such a host accepts the "
+            "stolen leaves until it has loaded our new bundle, usually within seconds"
+        )
+
+
+def may_trust(partner: Partner) -> bool:
+    """Return whether a partner has our bundle, or may have it."""
+    return partner.remote is None or partner.remote.confirmed is not None
+
+
+def _names(partners: Iterable[Partner]) -> str:
+    return first_few([each.trust_domain for each in partners])

@@ -1,0 +1,96 @@
+"""How many leaves a rotation replaces, and over how many seconds. Pure functions.
+
+A holder replaces one leaf for each of its services, however many it has got. A cache replaces each of its leaves once,
+however many holders read it. So the count comes from receipts, and a caller in a loop does not raise it.
+A caller that makes up names raises it only so far, and no longer after its deletion.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from caserver.server.state.machine.removals import removals_of
+from caserver.server.state.machine.revocation import revoked_roots
+from caserver.server.state.stored.acl import ACLState
+from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.holders import is_deleted, without_name
+from caserver.server.state.views.pods import PodReceipt
+from caserver.server.state.views.receipt import SHARED_FROM, Receipt
+
+RENEW_WINDOW_MIN = 30.0  # seconds; Consul spreads renewals after a rotation over this time
+RENEW_SHARE = 0.5  # of the signing limit; the rest is for the requests of clients
+URGENT_WINDOW_MIN, URGENT_SHARE = 3.0, 0.9  # the same in a revocation, while services accept the thief
+SIGNED_MAX = 500.0  # leaves per second that any leader can sign, whatever the limit allows
+HOLDER_LEAVES_MAX = 100  # that count for one holder; further ones wait for its own share of the signing limit
+NAMED_LEAVES_MAX = 500  # the same for all names that one caller has given itself
+SPARE = 0.0  # ``Receipt.first_at`` of a cached leaf that a rotation does not replace; see ``node.leaf_cache``
+
+
+def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int, servers: int, now: int) -> int:
+    """Return how many leaves a rotation replaces. ``tallied`` live leaves are known to have had a receipt.
+
+    Receipts are lost when all servers stop. For leaves without one, the hosts and tokens in the state give an estimate.
+    """
+    held, cached, seen = set[tuple[str, str]](), Counter[str](), 0
+    listed, deleted_tokens = {root.id for root in state.roots}, set(removals_of(state).tokens or ())
+    for each in receipts:
+        seen += not (each.holder and each.cache)  # a cached leaf has a receipt without a holder, too
+        if each.not_after <= now or isinstance(each, PodReceipt):  # pods renew at their own times
+            continue
+        if each.is_held and not each.cache:
+            key = each.holder, each.service
+            if key not in held and each.root_id in listed and not is_deleted(state, each, deleted_tokens):
+                held.add(key)
+        elif each.cache and not each.holder and each.first_at != SPARE:
+            cached[each.service] += 1
+    # A server that was killed leaves the receipts of its cache behind.
+    known = _of_holders(Counter(holder for holder, _ in held)) + sum(min(count, servers) for count in cached.values())
+    live = [root.live_leaves for root in state.roots]
+    unknown = sum(live) - max(seen, tallied)
+    if unknown <= 0:
+        return known
+    everywhere = known if state.level >= SHARED_FROM else known * servers
+    expected = max(everywhere, _registered(state.acl)) + HOLDER_LEAVES_MAX
+    return max(known, min(expected, known + unknown, max(live, default=0)))
+
+
+def _of_holders(leaves: Counter[str]) -> int:
+    callers = Counter[str]()
+    for holder, count in leaves.items():
+        callers[without_name(holder)] += min(count, HOLDER_LEAVES_MAX)
+    return sum(min(count, NAMED_LEAVES_MAX) for count in callers.values())
+
+
+def _registered(acl: ACLState) -> int:
+    """Return the number of leaves that the joined hosts and the other tokens probably hold."""
+    found = Counter({("", host.id): len(host.services) for host in acl.hosts.values() if host.expires_at is None})
+    for token in acl.tokens.values():
+        if token.auth_method != HOST_METHOD:
+            caller = token.auth_method, token.subject if token.auth_method else token.accessor_id
+            found[caller] += len(token.service_identities) or 1
+    return _capped(found)
+
+
+def _capped(leaves: Counter[tuple[str, str]]) -> int:
+    return sum(min(count, HOLDER_LEAVES_MAX) for count in leaves.values())
+
+
+def renew_window(state: CAState, leaves: int) -> float:
+    """Return the seconds over which so many leaves are replaced, at the signing limit in force."""
+    return urgent_window(state, leaves) if revoked_roots(state) else reissue_time(leaves, _limit(state))
+
+
+def urgent_window(state: CAState, leaves: int) -> float:
+    """Return the same for a revocation."""
+    return max(URGENT_WINDOW_MIN, leaves / (URGENT_SHARE * min(_limit(state) or SIGNED_MAX, SIGNED_MAX)))
+
+
+def _limit(state: CAState) -> float:
+    return state.configuration.stored.effective.csr_max_per_second if state.configuration else 0.0
+
+
+def reissue_time(leaves: int, limit: float) -> float:
+    """Return the seconds in which leaves are replaced with ``RENEW_SHARE`` of the signing limit; 0 means no limit."""
+    return max(RENEW_WINDOW_MIN, leaves / (RENEW_SHARE * min(limit or SIGNED_MAX, SIGNED_MAX)))

@@ -1,0 +1,196 @@
+"""A holder's report on one service, as servers keep it in memory, and its comparison with the roots. Pure functions.
+
+``apply`` must not use this module: certificates are parsed here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from enum import StrEnum
+from operator import attrgetter
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.pki.certificates import load_certificate
+from caserver.pki.chain import same_authority
+from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, tag_of_id
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.machine.removals import withdrawn_ids
+from caserver.server.state.machine.revocation import revoked_roots
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.value import Value
+from caserver.server.state.views.links import offered
+from caserver.server.state.views.receipt import SHARED_FROM, Receipt
+
+REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
+GRACE = 40.0  # seconds in which a healthy holder reports a change; one whose server hangs follows after 36
+_CURRENT_FOR = 3 * REPEAT_AFTER  # seconds; a holder that has not repeated its obstacle by then is silent
+
+
+def takes_reports(state: CAState, leadership: Leadership) -> bool:
+    """Return whether the servers take reports. A server of an earlier release would lose those of its clients."""
+    known = (leadership.releases.get(name) for name in leadership.peers)
+    return state.level >= SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
+
+
+def may_be_several(holder: str) -> bool:
+    """Return whether several machines may have this name, because only an address tells it from others."""
+    return not (holder.startswith("host ") or " on " in holder)
+
+
+class Reported(Value, frozen=True, array_like=True, gc=False):
+    """The latest report of one process. ``pki.effect_report`` explains the members."""
+
+    service: str
+    holder: str  # as in receipts
+    reporter: str
+    not_after: int
+    roots: tuple[str, ...]
+    path: tuple[str, ...]
+    confirmed: bool
+    obstacle: str
+    due_at: int
+    serves_bundle: bool
+    is_last: bool
+    seen_at: int  # epoch seconds
+    at: float  # orders reports, like ``Receipt.at``
+    is_void: bool = False  # the holder or this name has ended, or it now gets its leaves without reporting
+    is_transient: bool = False
+    moved_at: int = 0  # epoch seconds; when the process changed to this ``issuer``; 0 if nobody saw that
+    unchecked: bool = False
+    run: str = ""
+    since: float = 0.0  # epoch seconds; when the servers first heard of this reporter
+
+    @property
+    def issuer(self) -> str:
+        """The root of the leaf in effect; empty unless the programs trust it, too."""
+        return self.path[0] if self.path and self.path[0] in self.roots else ""
+
+    @property
+    def place(self) -> str:
+        """Tells its programs from others of the holder. Behind an address, equal places may be on different machines."""
+        return self.reporter if may_be_several(self.holder) else self.reporter[:PLACE_LENGTH]
+
+    def yields_to_order(self, now: float) -> bool:
+        """Return whether a later order without a reporter replaces this report, as when an older agent takes over."""
+        return (self.is_transient or not may_be_several(self.holder)) and not self.obstacle_at(now)
+
+    def obstacle_at(self, now: float) -> str:
+        """Return the obstacle, unless the holder has been silent for too long."""
+        return self.obstacle if abs(now - self.seen_at) <= _CURRENT_FOR else ""
+
+
+class LostReport(Reported, frozen=True, array_like=True, gc=False):
+    """Stands in for the report of an agent that only the ledger knows, as after a restart of all servers."""
+
+    @classmethod
+    def of(cls, leaf: Receipt, reporter: str) -> LostReport:
+        """Return the stand-in for the process that has ordered a leaf. Without a path, it lacks every goal."""
+        return cls(
+            service=leaf.service,
+            holder=leaf.holder,
+            reporter=reporter,
+            not_after=leaf.not_after,
+            roots=(tag_of_id(leaf.root_id),),
+            path=(),
+            confirmed=False,
+            obstacle="",
+            due_at=0,
+            serves_bundle=False,
+            is_last=False,
+            seen_at=int(leaf.at),
+            at=float(leaf.index),  # before every real report, whatever the clocks say
+            since=int(leaf.at),
+        )
+
+
+class RevocationStep(StrEnum):
+    """The steps of a revocation, in their order. A rotation has only the first."""
+
+    ROTATE = "rotate"  # holders take the new root, and a leaf under it
+    SHORTEN = "shorten"  # they take the old roots out of their chains
+    WITHDRAW = "withdraw"  # and out of their trust bundles
+
+
+class Goal(Struct, frozen=True):
+    """The identity that every holder should have in effect now. Roots are named by their tags."""
+
+    step: RevocationStep  # the last one that the servers have taken
+    active: str
+    issuers: frozenset[str]  # roots whose leaves go on working
+    linked: frozenset[str]  # roots that may have signed a certificate of a shortened chain
+    staying: frozenset[str]
+    revoked: frozenset[str]  # by the latest revocation, or by any earlier withdrawal
+    barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
+
+    @classmethod
+    def of_today(cls, state: CAState) -> Goal:
+        """Return the goal of the latest rotation, without any withdrawn root, and with the last step of a revocation."""
+        goal = replace(cls.of_rotation(state), barred=frozenset(map(tag_of_id, withdrawn_ids(state))))
+        if going := [root.id for root in revoked_roots(state)]:
+            revoking = cls.without(state, going)
+            return replace(goal, step=revoking.step, linked=revoking.linked)
+        return goal
+
+    @classmethod
+    def of_rotation(cls, state: CAState) -> Goal:
+        """Return the goal that lets all former roots go."""
+        goal = cls.without(state, [root.id for root in state.roots if not root.active])
+        return replace(goal, step=RevocationStep.ROTATE)
+
+    @classmethod
+    def without(cls, state: CAState, root_ids: Collection[str]) -> Goal:
+        """Return the goal while these roots leave the trust bundle, or after they have left."""
+        active = state.active_root
+        after = replace(state, roots=tuple(root for root in state.roots if root.active or root.id not in root_ids))
+        step = RevocationStep.WITHDRAW
+        if any(root.id in root_ids for root in state.roots):
+            is_short = all(offered(state, root) == offered(after, root) for root in after.roots)
+            step = RevocationStep.SHORTEN if is_short else RevocationStep.ROTATE
+        staying = frozenset(tag_of_id(root.id) for root in after.roots)
+        # A holder cannot tell which of two certificates for one key has signed its leaf.
+        own = active and load_certificate(active.pem)
+        twins = (root.id for root in state.roots if own and same_authority(load_certificate(root.pem), own))
+        issuers = staying.union(map(tag_of_id, twins))
+        latest = state.revocation.root_ids if state.revocation else ()
+        revoked = frozenset(map(tag_of_id, withdrawn_ids(state).union(latest)))
+        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying, revoked)
+
+    def lacking(self, report: Reported) -> RevocationStep | None:
+        """Return the first step that a holder has not put into effect; None if it is up to date."""
+        if self.active not in report.roots or self.issuers.isdisjoint(report.path[:1]):
+            return RevocationStep.ROTATE
+        if self.step is not RevocationStep.ROTATE and not self.linked.issuperset(report.path):
+            return RevocationStep.SHORTEN
+        if self.step is RevocationStep.WITHDRAW and not self.staying.issuperset(report.roots):
+            return RevocationStep.WITHDRAW
+        return None if self.barred.isdisjoint(report.roots) else RevocationStep.WITHDRAW
+
+    def running(self, reports: Sequence[Reported], now: float, *, is_step_new: bool = False) -> list[Reported]:
+        """Return the reports of one holder that count. ``reports`` has the latest first.
+
+        Several processes may share the name of a holder, and most end without a word. Programs outlast their agent, so the
+        report of an agent counts until a successor begins after it. The latest report of all counts, too. Any other counts
+        only while it shows that its process runs. While ``is_step_new``, the confirmation of the former step shows that.
+        """
+        began = {each.place: each.since for each in sorted(reports, key=attrgetter("since")) if not each.is_transient}
+        return [
+            each
+            for each in reports
+            if not (each.is_last and each.is_transient)
+            if each is reports[0]
+            or not (each.is_transient or self._has_successor(each, began))
+            or self._shows_life(each, now, is_step_new=is_step_new)
+        ]
+
+    def _has_successor(self, report: Reported, began: Mapping[str, float]) -> bool:
+        """Any later agent of a name is a successor. If a mistake would let a thief in, it must have the same place."""
+        is_whole = bool(report.roots and report.path)  # a stand-in has no path, and only the root of its leaf
+        may_trust_revoked = not self.revoked.isdisjoint(report.roots) if is_whole else bool(self.revoked)
+        needs_place = may_be_several(report.holder) or may_trust_revoked
+        return max(report.at, report.seen_at) < (began[report.place] if needs_place else max(began.values()))
+
+    def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:
+        is_recent = abs(now - report.seen_at) < GRACE or (is_step_new and self.lacking(report) is self.step)
+        return not report.is_last and (bool(report.obstacle_at(now)) or (self.active in report.roots and is_recent))

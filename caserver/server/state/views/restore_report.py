@@ -1,0 +1,189 @@
+"""Names the roots, tokens, policies, hosts, grants and partners that a restore brings back, removes or keeps away."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Literal
+
+from msgspec import Struct
+
+from caserver.common.text.quoting import first_few
+from caserver.server.state.machine.claims import NO_GRANT, grants_of
+from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.machine.removals import predates_removal
+from caserver.server.state.machine.restore_apply import predates_intermediate
+from caserver.server.state.settings.comparison import short_duration
+from caserver.server.state.stored.custody import Keeper
+from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.grants import omitted_claims
+from caserver.server.state.views.hosts import host_title
+
+Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
+Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
+
+UNKNOWN_PAST = (
+    "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
+    "and delete tokens, hosts, partners and used join tokens again (`caserver help restore`)"
+)
+
+
+class Difference(Struct, frozen=True):
+    """The effect of a restore on one object."""
+
+    kind: Kind
+    id: str
+    description: str
+    effect: Effect
+
+
+class RestoreReport(Struct, frozen=True):
+    """All effects of a restore."""
+
+    changes: tuple[Difference, ...]
+    warnings: tuple[str, ...]
+
+
+class _Item(Struct, frozen=True):
+    kind: Kind
+    id: str
+    description: str
+    access: object = None  # the permissions that it gives
+
+
+def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int, *, is_own: bool) -> RestoreReport:
+    """Compare the state before a restore with the snapshot and the result. ``is_own``: both have the same origin."""
+    old, saved, new = (dict(_items(each, now)) for each in (before, snapshot, after))
+    effects: dict[tuple[str, str], Effect] = {key: "stays away" for key in saved if key not in new}
+    effects |= {key: "vanishes" for key in old if key not in new}
+    effects |= {key: "returns" for key in new if key not in old}
+    effects |= {key: "changes" for key in new if key in old and old[key].access != new[key].access}
+    former, active = before.active_root, after.active_root
+    if active is not None and (former is None or former.id != active.id):
+        effects["root", active.id] = "becomes active"
+    items = saved | old | new
+    changes = tuple(
+        Difference(items[key].kind, items[key].id, items[key].description, effect)
+        for key, effect in sorted(
+            effects.items(), key=lambda each: (each[0][0] != "root", each[0][0], each[1], each[0])
+        )
+    )
+    return RestoreReport(changes, tuple(_warnings(before, snapshot, after, changes, is_own=is_own)))
+
+
+def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
+    """Yield the objects of a state by table and ID. Tokens of hosts are left out: a host gets new ones by itself."""
+    acl = state.acl
+    for root in state.roots:
+        yield ("root", root.id), _Item("root", root.id, root.name)
+    for name, token in acl.tokens.items():
+        if token.auth_method != HOST_METHOD and not token.is_expired(now):
+            yield ("token", name), _Item("token", name, token.description, (token.policies, token.service_identities))
+    for name, policy in acl.policies.items():
+        yield ("policy", name), _Item("policy", name, policy.name, (policy.grants, policy.datacenters))
+    for name, method in acl.auth_methods.items():
+        yield ("method", name), _Item("auth method", method.name, method.description, method.config)
+    for name, rule in acl.binding_rules.items():
+        yield ("rule", name), _Item("binding rule", name, rule.description, (rule.selector, rule.bind_name))
+    for host in acl.hosts.values():
+        if host.expires_at is None or host.expires_at > now:
+            kind: Kind = "host" if host.expires_at is None else "join token"
+            names = (*host.services, *(f"{each.service}={each.name}" for each in host.claims or ()))
+            described = f"{host.name or host.description} ({', '.join(names)})".lstrip()
+            yield ("host", host.id), _Item(kind, host.id, described, kind)
+    yield from _service_items(state)
+
+
+def _service_items(state: CAState) -> Iterator[tuple[tuple[str, str], _Item]]:
+    for name, grant in grants_of(state).services.items():
+        parts = [each.name for each in grant.claims] + ([short_duration(grant.ttl)] if grant.ttl else [])
+        yield ("grant", name), _Item("grant", name, ", ".join(parts), grant)
+    for each in partners_of(state):
+        yield (
+            ("partner", each.trust_domain),
+            _Item("partner", each.trust_domain, ", ".join(each.services), each.services),
+        )
+
+
+def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
+    if before.trust_domain not in {None, after.trust_domain}:
+        yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
+    elif before.cluster_id not in {None, after.cluster_id}:
+        yield (
+            f"the snapshot is of another CA with the same trust domain {after.trust_domain}: the cluster ID changes from "
+            f"{before.cluster_id} to {after.cluster_id}, and agents of the replaced CA refuse these servers"
+        )
+
+
+def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
+    if not after.grants:
+        return
+    saved, result = grants_of(snapshot).services, after.grants.services
+    present = grants_of(before).services if before.cluster_id == after.cluster_id else result
+    services = (f"service {name}" for name, grant in present.items() if grant != saved.get(name))
+    hosts = (each for each in after.acl.hosts.values() if each.claims != (snapshot.acl.host(each.id) or each).claims)
+    if kept := sorted([*services, *(f"host {host_title(each)}" for each in hosts)]):
+        yield f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}"
+    if back := sorted({*result} - {*present}):
+        yield f"the grants of these services return: {first_few(back)}; delete those again that you had deleted on purpose"
+    taken = (
+        each for name in {*saved} - {*present} for each in {*saved[name].claims} - {*result.get(name, NO_GRANT).claims}
+    )
+    if names := sorted(f"{each.service}={each.name}" for each in taken):
+        yield f"these names do not return, because another service or host has or had them: {first_few(names)}"
+    if omitted_claims(after):
+        yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
+
+
+def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
+    present, restored, active = keys_in_use(before), keys_in_use(after), after.active_root
+    if active is not None and active.key_name and active.key_name.label not in present:
+        yield f"no backup holds the key {active.key_name.label}: the CA signs only if the device of the servers has it"
+    if left := sorted(label for label, name in present.items() if name.made and label not in restored):
+        yield f"these keys stay in the device for later backups, and caserver no longer destroys them: {first_few(left)}"
+
+
+def _bundle_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
+    saved = {each.trust_domain: (each.added_at, each.services) for each in partners_of(snapshot)}
+    if kept := [
+        each.trust_domain
+        for each in partners_of(after)
+        if saved.get(each.trust_domain) != (each.added_at, each.services)
+    ]:
+        yield f"the cluster keeps its present partners, so these differ from the snapshot: {first_few(kept)}"
+    if after.jwt and after.jwt.settings and not after.jwt.keys:
+        yield "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys"
+
+
+def _warnings(
+    before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
+) -> Iterator[str]:
+    yield from _other_ca(before, after)
+    if not is_own or before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
+        yield UNKNOWN_PAST
+    elif snapshot.level < REMOVALS_LEVEL:
+        yield (
+            "withdrawn roots, deleted hosts and used join tokens can return: the cluster remembers only those "
+            "from after `caserver operator upgrade finish`"
+        )
+    if before.level >= REMOVALS_LEVEL and predates_removal(snapshot, before):
+        stored = [each.configuration and each.configuration.stored for each in (snapshot, after)]
+        kept = "roots" if stored[0] == stored[1] else "roots and CA configuration"
+        yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
+    elif predates_intermediate(snapshot, before):
+        yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
+    elif predates_destruction(snapshot, before):
+        yield "the key of the snapshot's root is destroyed, so the cluster keeps its present roots and CA configuration"
+    yield from _device_warnings(before, after)
+    for root in before.roots:
+        if root.own and root.below and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
+            yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
+    yield from _grant_warnings(before, snapshot, after)
+    yield from _bundle_warnings(snapshot, after)
+    vanishing = {each.kind for each in changes if each.effect == "vanishes"}
+    if "root" in vanishing:
+        yield "proxies may reject leaves under a root that vanishes, until their services have new ones"
+    if "host" in vanishing:
+        yield "a host that vanishes gets no new leaf until it joins with a new join token"

@@ -1,0 +1,117 @@
+"""When a holder that stays behind breaks, and how. Pure functions.
+
+``evidence`` decides who is behind. This adds the consequence, from the roots and the leaf that the holder has in effect.
+``apply`` must not use this module: certificates are parsed here.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
+from functools import cached_property
+
+from msgspec import Struct
+
+from caserver.pki.chain import accepts
+from caserver.pki.effect_report import Obstacle, tag_of_id
+from caserver.server.state.stored.model import CARoot, CAState
+from caserver.server.state.views.evidence import Finding, Timing
+from caserver.server.state.views.holders import Holding
+from caserver.server.state.views.lineage import lineage
+from caserver.server.state.views.links import NewChains
+from caserver.server.state.views.reasons import FAILURES, Reason
+from caserver.server.state.views.reported import GRACE, Goal, Reported
+
+TRUSTS_WITHDRAWN = "it still trusts a withdrawn root"
+MAY_TRUST_WITHDRAWN = "it may still trust a withdrawn root"
+LACKS_ROOT = "it lacks the active root, and refuses new leaves that carry no cross-signed certificate"
+LEAF_REFUSED = "its leaf is under a root that has left the trust bundle"
+LEAF_EXPIRES = "its leaf will expire"
+
+
+class Risk(Struct, frozen=True, order=True):
+    """The first thing that breaks unless a holder moves."""
+
+    at: int  # epoch seconds, at the latest; now if it is broken already
+    text: str
+    is_reported: bool = True  # otherwise the servers know only its leaf, which a program may never have used
+
+
+def risks(
+    state: CAState, holdings: Iterable[Holding], findings: Iterable[Finding], goal: Goal, timing: Timing
+) -> dict[Finding, Risk]:
+    """Return the risk of each holder that is behind, unless it is moving, or plans to move in time."""
+    moving = {Reason.MOVING, *([Obstacle.LOADING] if timing.waited < timing.window + GRACE else [])}
+    stuck = [each for each in findings if each.is_behind and each.reason not in moving]
+    by_name, outlook, found = defaultdict[tuple[str, str], list[Holding]](list), _Outlook(state, goal, timing.now), {}
+    for holding in holdings if stuck else ():
+        by_name[holding.service, holding.name].append(holding)
+    for each in stuck:
+        # A program that reads the cache of a server may have the name of one that reports.
+        is_by_receipt = each.reason == Reason.NO_NEW_LEAF
+        own = (one for one in by_name[each.service, each.holder] if not (is_by_receipt and one.reports))
+        risk = min((risk for one in own for risk in outlook.of(one)), default=None)
+        if risk is not None and not timing.now < each.due_at <= risk.at:
+            found[each] = risk
+    return found
+
+
+class _Outlook:
+    """What time does to holders under the present roots."""
+
+    def __init__(self, state: CAState, goal: Goal, now: int) -> None:
+        self._state, self._goal, self._now = state, goal, now
+        self._roots = {tag_of_id(root.id): root for root in state.roots}
+
+    def of(self, holding: Holding) -> Iterator[Risk]:
+        """Yield all that can break at one holder."""
+        if holding.reports:
+            for report in filter(self._goal.lacking, self._goal.running(holding.reports, self._now)):
+                yield from self._of_report(report)
+        elif tag_of_id(holding.leaf.root_id) in self._roots:
+            yield Risk(holding.leaf.not_after, LEAF_EXPIRES, is_reported=False)
+        else:
+            yield Risk(self._now, LEAF_REFUSED, is_reported=False)
+
+    def _of_report(self, report: Reported) -> Iterator[Risk]:
+        goal, now = self._goal, self._now
+        if not goal.barred.isdisjoint(report.roots):
+            yield Risk(now, TRUSTS_WITHDRAWN)
+            return
+        if not report.roots and report.obstacle in FAILURES and self._may_have_withdrawn_leaves:
+            yield Risk(now, MAY_TRUST_WITHDRAWN)
+            return
+        if report.roots and goal.active not in report.roots:
+            yield Risk(max(self._reached_until.get(each, now) for each in report.roots), LACKS_ROOT)
+        issuer = self._roots.get(report.path[0]) if report.path else None
+        if report.path and issuer is None:
+            yield Risk(now, LEAF_REFUSED)
+        elif issuer is not None and issuer.rotated_out_at is not None and not issuer.active:
+            # The report has the expiry of the newest leaf, which the program has not loaded.
+            yield Risk(max(now, min(report.not_after, issuer.rotated_out_at + issuer.leaf_ttl_max)), LEAF_EXPIRES)
+        elif not report.obstacle_at(now) or not report.roots:  # otherwise it goes on loading new leaves
+            yield Risk(report.not_after, LEAF_EXPIRES)
+
+    @property
+    def _may_have_withdrawn_leaves(self) -> bool:
+        """Whether leaves of a withdrawn root may still be valid: they are older than the roots that have stayed."""
+        return bool(self._goal.barred) and all(
+            self._now < each.activated_at + each.leaf_ttl_max for each in self._state.roots
+        )
+
+    @cached_property
+    def _reached_until(self) -> dict[str, int]:
+        """For each root, until when a program that trusts only this root accepts new leaves."""
+        if (active := self._state.active_root) is None:
+            return {}
+        chains, issuer, now = NewChains(self._state, active), lineage(active).issuer, self._now
+        changes = sorted({now, *chains.carried_until(now).values()})
+
+        def until(root: CARoot) -> int:
+            lost = (
+                at for at in changes if not accepts(root.pem, issuer, chains.at(at), datetime.fromtimestamp(at, UTC))
+            )
+            return root.not_after if tag_of_id(root.id) in self._goal.issuers else next(lost, root.not_after)
+
+        return {tag: max(now, until(root)) for tag, root in self._roots.items()}

@@ -1,1 +1,0 @@
-"""The replicated state, its commands, and the pure function that applies them."""
