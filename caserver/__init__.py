@@ -3,4 +3,8 @@
 ``docs/architecture.md`` follows a leaf and a rotation through the modules. ``caserver help architecture`` shows it, too.
 """
 
-__path__.append(f"{__path__[0]}/moved")
+import sys
+
+from caserver.former import FormerPaths
+
+sys.meta_path.append(FormerPaths())

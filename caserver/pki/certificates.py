@@ -27,6 +27,7 @@ from caserver.common.environment import PrivateKey
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, ProviderRefused
+from caserver.former import keep_names
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
 from caserver.pki.spiffe import signing_uri
@@ -457,3 +458,6 @@ def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.Certi
 def serial_text(serial: int) -> str:
     """Format a serial number as hex with colons between the bytes."""
     return serial.to_bytes(max(1, (serial.bit_length() + 7) // 8), "big").hex(":")
+
+
+keep_names(__name__)

@@ -476,7 +476,7 @@ def check_excluded(node, both):
 
 
 def test_a_server_with_another_frame_version_is_not_ready_and_names_both_releases(tmp_path):
-    other = altered(tmp_path / "other", "9.0.0", "node/frames.py", "\nVERSION = 6", "\nVERSION = 7")
+    other = altered(tmp_path / "other", "9.0.0", "server/node/frames.py", "\nVERSION = 6", "\nVERSION = 7")
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
         n1, _, n3 = cluster
         assert level(n1) == HIGHEST_LEVEL
@@ -491,7 +491,9 @@ def test_a_server_with_another_frame_version_is_not_ready_and_names_both_release
 
 def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
     line = "HIGHEST_LEVEL = {}"
-    later = altered(tmp_path / "later", "9.0.0", "internode/releases.py", line.format(HIGHEST_LEVEL), line.format(9))
+    later = altered(
+        tmp_path / "later", "9.0.0", "server/state/stored/level_numbers.py", line.format(HIGHEST_LEVEL), line.format(9)
+    )
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
         for node in cluster:
             node.prefix = prefix(later)
@@ -511,7 +513,7 @@ def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
 
 def test_one_word_in_its_declaration_gives_an_operation_its_level(tmp_path):
     end = ")\nclass ReadAudit("
-    gated = altered(tmp_path / "gated", "9.0.0", "operations/cluster.py", end, f", level=9{end}")
+    gated = altered(tmp_path / "gated", "9.0.0", "server/operations/cluster.py", end, f", level=9{end}")
     with Cluster(tmp_path, ["n1"], dev=True) as cluster:
         (node,) = cluster
         node.prefix = prefix(gated)

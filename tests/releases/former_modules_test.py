@@ -1,10 +1,13 @@
-"""A program that uses the modules of release 0.2.0 works."""
+"""A program that uses the modules of a former release works."""
 
+import subprocess
+import sys
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from caserver import former
 from caserver.client import ClientError, Secret
 from caserver.client.handover import LATE_STEP, STEP, with_lost_roots
 from caserver.client.leaf import Identities, TrustBundle, read_leaf
@@ -32,16 +35,73 @@ def shown(*pems, index=9, withdrawn=(), restored=0, origin="1", time=TIME):
 OLD_DER, NEW_DER = (each.der for each in shown(OLD, NEW).roots)
 
 
+def first_word(line):
+    return line.split()[0]
+
+
+def resolved(name):
+    module, _, key = name.rpartition(".")
+    return getattr(import_module(module), key)
+
+
 def test_every_name_and_signature_is_still_there():
     listed = interface.read(Path(__file__).with_name("former_modules.txt"))
-    modules = {".".join(each.split()[1].split(".")[:3]) for each in listed}
+    names = {".".join(each.split()[1].split(".")[:4]) for each in listed}
 
-    assert interface.broken(listed, {line for each in modules for line in interface.module(each)}) == []
+    assert interface.broken(listed, {line for name in names for line in interface.python(name, resolved(name))}) == []
 
 
 @pytest.mark.parametrize("name", ["fields", "pem", "quoting", "text_files", "untrusted_json"])
 def test_a_moved_module_keeps_its_former_name(name):
     assert import_module(f"caserver.{name}") is import_module(f"caserver.text.{name}")
+
+
+@pytest.mark.parametrize("line", Path(__file__).with_name("former_paths.txt").read_text().splitlines(), ids=first_word)
+def test_a_former_path_gives_the_classes_that_it_had(line):
+    """The file has each module of release 0.3.0, with its classes."""
+    path, *classes = line.split()
+    module = import_module(path)
+
+    assert [name for name in classes if not isinstance(getattr(module, name, None), type)] == []
+    assert hasattr(module, "__path__") or sys.modules[module.__name__] is module, "the module was loaded twice"
+
+
+def test_every_former_name_leads_somewhere():
+    for path, names in former.NAMES.items():
+        for name in names:
+            resolved(f"caserver.{path}.{name}")
+
+
+def test_a_former_module_is_the_present_one():
+    from caserver.server.state import machine as folder
+    from caserver.server.state.stored import model as present
+    from caserver.state import machine, model
+
+    assert model is present
+    assert machine is folder.state_machine
+
+
+@pytest.mark.parametrize("path", ["caserver.state.nothing", "caserver.nothing", "caserver.agent.nothing.at_all"])
+def test_a_path_that_never_existed_is_missing(path):
+    with pytest.raises(ModuleNotFoundError):
+        import_module(path)
+
+
+def test_a_name_that_never_existed_is_missing():
+    assert not hasattr(import_module("caserver.state.hosts"), "nothing")
+
+
+def test_the_table_loads_nothing_by_itself():
+    code = "import sys, caserver.state; print(*sorted(name for name in sys.modules if name.startswith('caserver')))"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+
+    assert loaded == ["caserver", "caserver.former", "caserver.server", "caserver.state"]
+
+
+def test_a_running_server_of_the_former_release_can_start_its_child():
+    child = subprocess.run([sys.executable, "-m", "caserver.agent.check_process"], input=b"", check=False)
+
+    assert child.returncode == 0
 
 
 def test_trust_follows_its_ca_and_refuses_a_withdrawn_root():

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -21,66 +23,64 @@ LINES_MAX = 600
 EXPORTS_MAX = 8  # names that a package's __init__ offers
 BANNED_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "base", "types", "misc", "service"}
 
-# Top to bottom: packages, and files beside them. Imports go downwards, or stay within one package.
-ROOMS = (
-    "__main__",
-    "moved",
-    "cli",
-    "kubernetes",
-    "workload",
-    "agent",
-    "api",
-    "consul_snapshot",
-    "node",
-    "legacy",
-    "authority",
-    "providers",
-    "audit",
-    "operations",
-    "acl",
-    "state",
-    "raft",
-    "client",
-    "config",
-    "internode",
-    "pki",
-    "telemetry",
-    "net",
-    "pod_times",
-    "errors",
-    "backoff",
-    "environment",
-    "text",
-)
+# Each wing, with the wings that it may import. ``former`` and ``errors`` are files that all may import.
+WINGS = {
+    "__main__": {"cli"},
+    "cli": {"server", "host", "client", "pki", "common"},
+    "server": {"pki", "common"},
+    "host": {"client", "pki", "common"},
+    "client": {"pki", "common"},
+    "pki": {"common"},
+    "common": set(),
+    "errors": set(),
+    "former": set(),
+}
+# The rooms of a wing, top to bottom. Imports go downwards, or stay within one room.
+ROOMS = {
+    "server": (
+        "daemon",
+        "api",
+        "imports.consul",
+        "node",
+        "imports.first_release",
+        "authority",
+        "providers",
+        "audit",
+        "operations",
+        "acl",
+        "state.log",
+        "state.views",
+        "state.settings",
+        "raft",
+        "config",
+        "internode",
+        "keys",
+        "state.machine",
+        "state.stored",
+    ),
+    "host": ("signer", "workload"),
+    "common": ("settings", "join_string", "pod_times", "files", "telemetry", "net", "backoff", "environment", "text"),
+}
 # Forbidden although they go downwards: (importer, imported).
 FORBIDDEN = {
-    ("caserver.state", "caserver.config"): "a server's own settings never decide what is replicated",
-    ("caserver.pki", "caserver.config"): "certificates are made from arguments",
-    ("caserver.client", "caserver.config"): "a service uses the client without the settings of a server",
-    ("caserver.authority", "caserver.providers.builtin"): "the authority asks what a provider can do, not its name",
-    ("caserver.authority", "caserver.providers.vault"): "the authority asks what a provider can do, not its name",
-    ("caserver.authority", "caserver.providers.pkcs11"): "the authority asks what a provider can do, not its name",
-    # The workload agent runs on every host: it starts in half a second and stays small.
-    ("caserver.workload", "caserver.agent"): "it would load a whole server",
-    ("caserver.workload", "caserver.api"): "it would load the HTTP server",
-    ("caserver.workload", "caserver.node"): "it would load aiohttp",
-    ("caserver.workload", "caserver.authority"): "it would load the leader's work",
-    ("caserver.workload", "caserver.raft"): "it would load the Raft engine",
-    ("caserver.kubernetes", "caserver.agent"): "the signer is a client of the servers",
-    ("caserver.kubernetes", "caserver.api"): "the signer is a client of the servers",
-    ("caserver.kubernetes", "caserver.node"): "the signer is a client of the servers",
-    ("caserver.kubernetes", "caserver.authority"): "the signer is a client of the servers",
+    ("server.state", "server.config"): "a server's own settings never decide what is replicated",
+    ("server.state", "common.settings"): "a server's own settings never decide what is replicated",
+    ("pki", "common.settings"): "certificates are made from arguments",
+    ("client", "common.settings"): "a service uses the client without a settings file",
+    ("server.authority", "server.providers.builtin"): "the authority asks what a provider can do, not its name",
+    ("server.authority", "server.providers.vault"): "the authority asks what a provider can do, not its name",
+    ("server.authority", "server.providers.pkcs11"): "the authority asks what a provider can do, not its name",
 }
-# Allowed although they go upwards: (importer, imported) and the reason.
-EXCEPTIONS: dict[tuple[str, str], str] = {}
+# All that the machine may load beside ``state.stored``. A change of one of them can change what ``apply`` computes.
+MACHINE_MAY_LOAD = {"caserver.pki.dns_names", "caserver.pki.jwt_key", "caserver.pki.key_marks", "caserver.pki.serials"}
 OWNERS = {
-    "pysyncobj": {"caserver.raft.engine", "caserver.raft.seam", "caserver.raft.storage.journal"},
-    "hvac": {"caserver.providers.vault.connection"},
-    "grpclib": {"caserver.workload.grpc_server", "caserver.client.workload_api"},
-    "h2": {"caserver.workload.grpc_server"},
+    "pysyncobj": {"caserver.server.raft.engine", "caserver.server.raft.seam", "caserver.server.raft.storage.journal"},
+    "hvac": {"caserver.server.providers.vault.connection"},
+    "grpclib": {"caserver.host.workload.grpc_server", "caserver.client.workload_api"},
+    "h2": {"caserver.host.workload.grpc_server"},
     "google.protobuf": {"caserver.client.spiffe_messages"},
-    "msgpack": {"caserver.consul_snapshot.records"},
-    "pkcs11": {"caserver.providers.pkcs11.module"},
+    "msgpack": {"caserver.server.imports.consul.records"},
+    "pkcs11": {"caserver.server.providers.pkcs11.module"},
     "jwt": {"caserver.pki.jws"},
 }
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}
@@ -89,9 +89,9 @@ AMBIENT_OWNERS = {
     "caserver.client.client",  # small commands must not load the environment with its certificate library
     "caserver.client.runtime",  # services without an event loop use it
     "caserver.client.workload_api",
-    "caserver.environment",
-    "caserver.raft.seam",
-    "caserver.raft.thread",
+    "caserver.common.environment",
+    "caserver.server.raft.seam",
+    "caserver.server.raft.thread",
 }
 AMBIENT_MODULES = {"time", "random", "secrets", "threading", "concurrent.futures", "multiprocessing"}
 AMBIENT_ATTRIBUTES = {
@@ -194,27 +194,54 @@ def imported_modules(module: Module) -> set[str]:
     return found - {module.name}
 
 
-def room(name: str) -> str:
-    """``caserver.raft.engine`` -> ``raft``."""
+def wing(name: str) -> str:
     return name.split(".")[1]
 
 
-def excepted(importer: str, imported: str) -> bool:
-    return any(within(importer, above) and within(imported, below) for above, below in EXCEPTIONS)
+def floor(name: str) -> int | None:
+    """Return the place of a module's room in its wing, from the top; None if it has no room."""
+    rooms = enumerate(ROOMS.get(wing(name), ()))
+    return next((place for place, room in rooms if within(name, f"caserver.{wing(name)}.{room}")), None)
 
 
 def layer_fault(importer: str, imported: str) -> str | None:
     """Return the reason why this import is forbidden, or None."""
     for (above, below), reason in FORBIDDEN.items():
-        if within(importer, above) and within(imported, below):
+        if within(importer, f"caserver.{above}") and within(imported, f"caserver.{below}"):
             return f"{importer} imports {imported}: {reason}"
-    if room(importer) == room(imported) or excepted(importer, imported):
-        return None
-    return None if ROOMS.index(room(importer)) < ROOMS.index(room(imported)) else f"{importer} imports {imported}"
+    if wing(importer) != wing(imported):
+        is_allowed = wing(imported) in {*WINGS[wing(importer)], "errors", "former"}
+    else:
+        is_allowed = wing(importer) not in ROOMS or floor(importer) <= floor(imported)
+    return None if is_allowed else f"{importer} imports {imported}"
 
 
-def test_rooms_are_complete() -> None:
-    assert sorted({room(name) for name in module_names() if name != "caserver"}) == sorted(ROOMS)
+def test_every_module_has_a_wing_and_a_room() -> None:
+    files = [module.name for module in modules() if module.path.name != "__init__.py"]
+    rooms = {(wing(name), floor(name)) for name in files if wing(name) in ROOMS}
+
+    assert {wing(name) for name in files} == set(WINGS)
+    assert rooms == {(name, place) for name in ROOMS for place in range(len(ROOMS[name]))}
+
+
+def test_only_present_paths_are_imported() -> None:
+    assert not {imported for module in modules() for imported in imported_modules(module)} - module_names()
+
+
+def test_the_machine_loads_no_parser_clock_or_keyring() -> None:
+    """Servers of different releases must compute the same state, at any time and with any version of a library."""
+    machine = sorted(name for name in module_names() if within(name, "caserver.server.state.machine"))
+    code = f"import sys, {', '.join(machine)}; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
+    own = {module.name for module in modules() if module.name in loaded and module.path.name != "__init__.py"}
+
+    assert not {name for name in loaded if within(name, "cryptography") or within(name, "ssl")}
+    assert {name for name in own if not re.match(r"caserver\.server\.state\.(machine|stored)\.", name)} == {
+        *MACHINE_MAY_LOAD,
+        "caserver.errors",
+        "caserver.former",
+    }
+    assert not own & AMBIENT_OWNERS
 
 
 def test_imports_go_downwards() -> None:
@@ -242,23 +269,14 @@ def test_no_import_cycle_between_the_folders_of_a_room() -> None:
     """Files beside the folders may use them and be used by them; the folders themselves have an order."""
     folders = {module.name: ".".join(module.path.relative_to(PACKAGE).parent.parts) for module in modules()}
     graph: dict[str, set[str]] = {}
-    for module in (each for each in modules() if "." in folders[each.name]):
-        used = {folders[name] for name in imported_modules(module)} - {folders[module.name]}
-        graph.setdefault(folders[module.name], set()).update(used)
+    for module in modules():
+        folder = folders[module.name]
+        if folder.count(".") >= (2 if folder.startswith("server") else 1):
+            used = {folders[name] for name in imported_modules(module)} - {folder}
+            graph.setdefault(folder, set()).update(used)
 
-    assert "api.handlers" in graph["api.routes"]
+    assert "server.api.handlers" in graph["server.api.routes"]
     TopologicalSorter(graph).prepare()
-
-
-def test_exceptions_are_used() -> None:
-    edges = {(module.name, imported) for module in modules() for imported in imported_modules(module)}
-    idle = [
-        pair
-        for pair in EXCEPTIONS
-        if not any(within(importer, pair[0]) and within(imported, pair[1]) for importer, imported in edges)
-    ]
-
-    assert not idle, "remove the unused exceptions"
 
 
 @pytest.mark.parametrize("dependency", OWNERS)
@@ -269,19 +287,23 @@ def test_only_its_owners_import_a_dependency(dependency: str) -> None:
 
 
 def test_no_client_can_request_a_leaf_for_a_key_without_proof() -> None:
-    users = {module.name for module in modules() if "caserver.operations.ca.SignForClients" in module.imports}
+    users = {module.name for module in modules() if "caserver.server.operations.ca.SignForClients" in module.imports}
 
-    assert not {name for name in users if within(name, "caserver.api")}
-    assert "caserver.node.leaf_requests" in users
+    assert not {name for name in users if within(name, "caserver.server.api")}
+    assert "caserver.server.node.leaf_requests" in users
 
 
 def test_former_formats_have_few_entry_points() -> None:
-    users = {module.name for module in modules() if any(within(name, "caserver.legacy") for name in module.imports)}
+    users = {
+        module.name
+        for module in modules()
+        if any(within(name, "caserver.server.imports.first_release") for name in module.imports)
+    }
 
-    assert {name for name in users if room(name) != "legacy"} == {
+    assert {name for name in users if "first_release" not in name} == {
         "caserver.cli.migrate",
         "caserver.cli.recover",
-        "caserver.node.snapshots",
+        "caserver.server.node.snapshots",
     }
 
 
@@ -322,9 +344,13 @@ def test_packages_export_few_names() -> None:
 @pytest.mark.parametrize(
     ("importer", "imported"),
     [
-        ("caserver.state.apply", "caserver.authority.rotation.plan"),  # upwards
-        ("caserver.environment", "caserver.errors"),  # upwards between two files
-        ("caserver.state.model", "caserver.config.agent_config"),  # forbidden though downwards
+        ("caserver.server.state.machine.apply", "caserver.server.authority.rotation.plan"),  # upwards
+        ("caserver.common.environment", "caserver.common.backoff"),  # upwards between two files
+        ("caserver.server.state.machine.apply", "caserver.server.state.views.links"),
+        ("caserver.server.api.call", "caserver.client.client"),  # between wings
+        ("caserver.server.api.call", "caserver.host.workload.files"),
+        ("caserver.host.signer.roots", "caserver.server.state.stored.model"),
+        ("caserver.server.state.views.links", "caserver.server.config.agent_config"),  # forbidden though downwards
     ],
 )
 def test_a_forbidden_import_is_found(importer: str, imported: str) -> None:

@@ -52,15 +52,21 @@ def test_the_recording_applies_every_command_of_its_level(level):
 @pytest.mark.parametrize(
     ("file", "old", "new", "shapes", "behaviour"),
     [
-        ("state/model.py", "    raised_to:", "    planted: int = 0\n    raised_to:", ["state CAState"], True),
         (
-            "operations/cluster.py",
+            "server/state/stored/model.py",
+            "    raised_to:",
+            "    planted: int = 0\n    raised_to:",
+            ["state CAState"],
+            True,
+        ),
+        (
+            "server/operations/cluster.py",
             "    limit: int\n",
             "    limit: int\n    planted: int = 0\n",
             ["frame ReadAudit"],
             False,
         ),
-        ("state/restore_apply.py", "restored.denied.update(state.denied)", "restored.denied", [], True),
+        ("server/state/machine/restore_apply.py", "restored.denied.update(state.denied)", "restored.denied", [], True),
     ],
     ids=["member of the state", "member of a request", "behaviour"],
 )

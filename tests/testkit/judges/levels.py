@@ -10,6 +10,7 @@ import hashlib
 import json
 import lzma
 import random
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -57,7 +58,7 @@ def shapes() -> set[str]:
         lines: dict[type, list[str]] = {}
         for kind in kinds:
             _described(inspect.type_info(kind), lines)
-        found |= {f"{place} {line}" for each in lines.values() for line in each}
+        found |= {f"{place} {_without_modules(line)}" for each in lines.values() for line in each}
     return found
 
 
@@ -99,7 +100,13 @@ def _in_maps(annotation: Any) -> list[Any]:
 
 def recorded_shapes(level: int) -> set[str]:
     """Return the lines of a level; its file has only those that it adds."""
-    return {line for each in range(1, level + 1) for line in (RECORDINGS / f"{each}.shapes").read_text().splitlines()}
+    texts = ((RECORDINGS / f"{each}.shapes").read_text() for each in range(1, level + 1))
+    return {_without_modules(line) for text in texts for line in text.splitlines()}
+
+
+def _without_modules(line: str) -> str:
+    """The module of a class is neither stored nor sent, so a class may move."""
+    return re.sub(r"<class '[\w.]+\.(\w+)'>", r"<class '\1'>", line)
 
 
 def shape_faults(level: int) -> list[str]:

@@ -27,7 +27,7 @@ OPERATIONS = [
 def parameters_read() -> set[str]:
     """Return the names of the query parameters that the source reads."""
     found = set()
-    for path in (ROOT / "caserver" / "api").rglob("*.py"):
+    for path in (ROOT / "caserver" / "server" / "api").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             match node:
                 case ast.Call(

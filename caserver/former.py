@@ -1,0 +1,125 @@
+"""The former paths of modules, and the former names in them. A program that imports them keeps working.
+
+Nothing is loaded before a program asks for it. caserver itself uses only the present names.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import CodeType, ModuleType
+
+
+def _moved(source: str, target: str, names: str) -> dict[str, str]:
+    return {f"{source}{name}": f"{target}{name}" for name in names.split()}
+
+
+# Former path -> present path, below ``caserver``. A row for a package covers its modules; the longest match counts.
+MODULES = {
+    **_moved("", "server.", "acl api audit authority config internode node operations providers raft state ui"),
+    "agent": "server.daemon",
+    "consul_snapshot": "server.imports.consul",
+    "legacy": "server.imports.first_release",
+    "kubernetes": "host.signer",
+    "workload": "host.workload",
+    **_moved("", "common.", "backoff environment net telemetry text"),
+    **_moved("", "common.text.", "fields pem quoting text_files untrusted_json"),
+    "moved": "common.text",
+    **_moved("client.", "common.", "files join_string"),
+    **_moved("config.", "common.settings.", "document log_settings ownership paths sources"),
+    **_moved("internode.", "server.keys.", "file_keys keyring"),
+    **_moved("state.", "server.state.stored.", "acl commands custody federation jwt_issuer login model results value"),
+    **_moved("state.", "server.state.machine.", "acl_apply apply codec collector device_keys federation_apply"),
+    **_moved("state.", "server.state.machine.", "given_roots grants_apply jwt_apply ledger removals request_ids"),
+    **_moved("state.", "server.state.machine.", "restore_apply revocation sealing trust_apply"),
+    "state.machine": "server.state.machine.state_machine",
+    **_moved("state.", "server.state.settings.", "config_reader configuration provider_settings"),
+    "state.settings": "server.state.settings.comparison",
+    **_moved("state.", "server.state.views.", "contacts decisions denial evidence grants held_keys holders hosts"),
+    **_moved("state.", "server.state.views.", "key_change levels lifecycle lineage links live_services partner_views"),
+    **_moved("state.", "server.state.views.", "pods progress reasons receipt reissue reported restore_report risks"),
+}
+
+_LEVELS = "server.state.stored.level_numbers."
+
+# Former path -> former name in that module -> present path and name.
+NAMES = {
+    "client.join_string": _moved("", "client.join_file.", "read_join"),
+    "internode.releases": _moved("", _LEVELS, "FIRST_LEVEL HIGHEST_LEVEL"),
+    "pki.certificates": _moved("", "pki.serials.", "SERIAL_BYTES serial_from"),
+    "state.commands": _moved("", "server.state.stored.results.", "Applied Reason Refused Result"),
+    "state.federation": _moved("", _LEVELS, "FEDERATION_LEVEL"),
+    "state.grants": _moved("", "server.state.machine.claims.", "NO_GRANTS"),
+    "state.hosts": {
+        **_moved("", _LEVELS, "NAMES_LEVEL"),
+        **_moved("", "server.state.machine.join_groups.", "member_of open_join_tokens same_group"),
+    },
+    "state.jwt_issuer": _moved("", _LEVELS, "JWT_LEVEL"),
+    "state.ledger": _moved("", _LEVELS, "HOLDERS_LEVEL"),
+    "state.lifecycle": _moved("", "server.state.machine.expiry.", "unexpired"),
+    "state.pods": _moved("", "common.pod_times.", "LIFETIME_MIN renewal_time"),
+}
+
+
+def present_path(former: str) -> str:
+    """Return the present path of a module below ``caserver``; its own path if it has not moved."""
+    package = former
+    while package and package not in MODULES:
+        package = package.rpartition(".")[0]
+    return MODULES[package] + former.removeprefix(package) if package else former
+
+
+def keep_names(module: str) -> None:
+    """Let a loaded module answer to the names that it had. A module that has not moved calls this with ``__name__``."""
+    former = module.removeprefix("caserver.")
+    names, present = NAMES[former], sys.modules[f"caserver.{present_path(former)}"]
+
+    def find(name: str) -> object:
+        if name not in names:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        path, _, present_name = names[name].rpartition(".")
+        return getattr(import_module(f"caserver.{path}"), present_name)
+
+    vars(present)["__getattr__"] = find
+
+
+class FormerPaths:
+    """The last finder in ``sys.meta_path``. Python asks it only for modules that have no file."""
+
+    def find_spec(self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None) -> ModuleSpec | None:
+        """Return how to load a former path; None for any other module."""
+        top, _, former = name.partition(".")
+        if top != "caserver" or present_path(former) == former:
+            return None
+        from importlib.util import find_spec  # noqa: PLC0415 - loads slowly, and only former programs need it
+
+        present = find_spec(f"caserver.{present_path(former)}")
+        if present is None:
+            return None
+        if present.submodule_search_locations is not None:
+            # An empty package. With the path of the present one, Python would load each module a second time.
+            return ModuleSpec(name, None, is_package=True)
+        return ModuleSpec(name, _Alias(present), origin=present.origin)  # type: ignore[arg-type]  # importlib.abc loads slowly
+
+
+class _Alias:
+    """Loads the present module in place of the former one, so that both paths give the same object."""
+
+    def __init__(self, present: ModuleSpec) -> None:
+        self._present = present
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, placeholder: ModuleType) -> None:
+        former = placeholder.__name__
+        sys.modules[former] = import_module(self._present.name)
+        if former.removeprefix("caserver.") in NAMES:
+            keep_names(former)
+
+    def get_code(self, _name: str) -> CodeType:
+        """Serve ``python -m``. A server that runs during an upgrade starts its child processes by their former paths."""
+        code: CodeType = self._present.loader.get_code(self._present.name)  # type: ignore[union-attr]
+        return code
