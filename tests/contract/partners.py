@@ -19,8 +19,8 @@ from caserver.server.authority.federation.endpoints import OFFER_EVERY
 from caserver.server.keys.keyring import Keyring
 from caserver.server.state.machine.federation_apply import partners_of
 from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.revoking import Fleet, read
+from tests.contract.server.api.handlers.snapshot_test import unchunked
 from tests.contract.world import START
 from tests.testkit.doubles.fakes import ManualClock
 

@@ -17,7 +17,7 @@ from caserver.pki.effect_report import tag_of_id
 from caserver.pki.spiffe import ServiceID
 from caserver.server.state.views.links import offered
 from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.api.handlers.hosts_test import join, made, proof
+from tests.contract.server.api.handlers.hosts_test import join, made, proof
 from tests.contract.world import World
 from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.judges.paths import verify_chain

@@ -18,11 +18,11 @@ from caserver.common.join_string import JoinString
 from caserver.host.workload import joining
 from caserver.server.state.views.contacts import successors
 from tests.contract.acl_world import MASTER, get, guarded, made_token
-from tests.contract.api.handlers.hosts_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
-from tests.contract.api.handlers.snapshot_test import unchunked
 from tests.contract.cli.acl_test import Session
 from tests.contract.cli.login_test import HOST
-from tests.contract.workload.joining_test import Machine, invitation
+from tests.contract.host.workload.joining_test import Machine, invitation
+from tests.contract.server.api.handlers.hosts_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
+from tests.contract.server.api.handlers.snapshot_test import unchunked
 from tests.testkit.doubles.scripted import scripted_server
 
 PRUNE = "acl host prune -silent-for=2h"

@@ -10,7 +10,7 @@ from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.contract.cli.init_test import contents, loaded
 from tests.contract.cli.snapshot_test import CONSULS
 from tests.testkit.processes.cluster import keygen
-from tests.unit.agent.backup_schedule_test import started
+from tests.unit.server.daemon.backup_schedule_test import started
 
 SERVERS = ("new1=192.0.2.11", "new2=192.0.2.12", "new3=192.0.2.13")
 

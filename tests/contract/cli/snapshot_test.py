@@ -13,7 +13,7 @@ import pytest
 
 from caserver.cli import main
 from tests.testkit.doubles.scripted import scripted_server
-from tests.unit.node.archive_test import CONSULS, made
+from tests.unit.server.node.archive_test import CONSULS, made
 
 INSPECTED = """ID           2-31-1795433149432
 Size         9432

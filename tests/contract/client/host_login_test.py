@@ -10,8 +10,8 @@ import pytest_asyncio
 from caserver.client import Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
 from caserver.client.login import HostLogin
 from tests.contract.acl_world import guarded
-from tests.contract.api.handlers.hosts_test import YEAR, made
-from tests.contract.api.handlers.login_test import REFUSED
+from tests.contract.server.api.handlers.hosts_test import YEAR, made
+from tests.contract.server.api.handlers.login_test import REFUSED
 from tests.testkit.doubles.fakes import ManualClock
 
 

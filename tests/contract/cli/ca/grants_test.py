@@ -6,8 +6,8 @@ from ipaddress import ip_address
 import pytest
 from cryptography import x509
 
-from tests.contract.api.handlers.grants_test import MESH, host, nameless, update
 from tests.contract.cli import hosts_test
+from tests.contract.server.api.handlers.grants_test import MESH, host, nameless, update
 from tests.testkit.keys import key_pem
 
 world, run = hosts_test.world, hosts_test.run

@@ -1,0 +1,109 @@
+"""A root or intermediate from a clock that was ahead has a code, and the command in its reason repairs it."""
+
+import pytest
+
+from caserver.common.environment import epoch_seconds
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
+from caserver.server.state.views.lifecycle import listed_until
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.nodes import DAY, active, leading_node, operator_root
+from tests.unit.server.authority.upkeep.forecast_test import VAULT
+from tests.unit.server.providers.third_provider_test import CONFIG, accepted_by, with_device
+
+
+async def jump(node, seconds):
+    node.clock.set_wall(seconds)
+    assert [code for code, _ in node.authority.degraded] == ["ClockSkew"]
+    await node.clock.advance(70)
+
+
+async def advice_after(node, change, code="CANotYetValid"):
+    """Make a change while the clock is ahead, and return the command that health names afterwards."""
+    await jump(node, 3 * DAY)
+    await change
+    await jump(node, -3 * DAY)
+    return dict(node.authority.degraded)[code].partition("run: caserver connect ca ")[2]
+
+
+async def is_repaired(node):
+    return not node.authority.degraded and await accepted_by(node, active(node))
+
+
+@pytest.mark.parametrize(
+    ("change", "command", "repair"),
+    [
+        (RotateRoot(), "undo", UndoRotation()),
+        (DistrustRoot(root_id=""), "rotate -force-without-cross-signing", RotateRoot(without_cross_signing=True)),
+    ],
+)
+async def test_a_root_from_the_future(change, command, repair):
+    async with leading_node() as node:
+        assert await advice_after(node, node.execute(Caller(request_id="a"), change)) == command
+        await node.execute(Caller(request_id="b"), repair)
+        assert await is_repaired(node)
+
+
+async def test_an_intermediate_from_the_future():
+    async with with_device() as (node, _, _):
+        assert (
+            await advice_after(node, node.execute(Caller(request_id="a"), RenewIntermediate())) == "renew-intermediate"
+        )
+        await node.execute(Caller(request_id="b"), RenewIntermediate())
+        assert await is_repaired(node)
+
+
+async def test_a_root_from_the_future_at_a_provider():
+    async with with_device() as (node, _, _):
+        advice = await advice_after(node, node.configure({**CONFIG, "Slot": "two"}, provider="device"))
+        assert advice == "set-config -config-file=FILE"
+        await node.configure(CONFIG, provider="device", ForceWithoutCrossSigning=True)
+        assert await is_repaired(node)
+
+
+async def test_a_valid_root_that_was_activated_in_the_future():
+    async with leading_node() as node:
+        former, own = active(node), operator_root("ec-384")
+        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "undo; then repeat the change"
+        assert not await accepted_by(node, former)
+        await node.change(UndoRotation())
+        await node.configure(own)
+        assert await is_repaired(node)
+        assert await accepted_by(node, former)
+        assert listed_until(node.state, epoch_seconds(node.clock)) == {former.id: active(node).activated_at + 10 * DAY}
+
+
+async def test_a_rotation_and_its_undo_in_the_future():
+    async def there_and_back():
+        await node.change(RotateRoot())
+        await node.change(UndoRotation())
+
+    async with leading_node() as node:
+        assert await advice_after(node, there_and_back(), "RotatedInFuture") == "rotate"
+        await node.change(RotateRoot())
+        assert await is_repaired(node)
+        assert max(listed_until(node.state, epoch_seconds(node.clock)).values()) == active(node).activated_at + 10 * DAY
+
+
+@pytest.mark.parametrize(("ahead", "is_reported"), [(300, False), (900, True)])
+async def test_an_early_activation_is_reported_as_long_as_its_link_is_not_valid(ahead, is_reported):
+    async with leading_node() as node:
+        former, own = active(node), operator_root("ec-384")
+        await jump(node, ahead)
+        await node.configure(own)
+        await jump(node, -ahead)
+        assert ("RotatedInFuture" in dict(node.authority.degraded)) == is_reported
+        assert await accepted_by(node, former) != is_reported
+
+
+async def test_an_own_root_that_replaced_vault_in_the_future_is_not_given_up():
+    clock = ManualClock()
+    async with leading_node(clock=clock, server=FakeVault(clock)) as node:
+        await node.configure(VAULT, provider="vault")
+        former, own = active(node), operator_root("ec-384")
+        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "set-config -config-file=FILE"
+        await node.configure(VAULT, provider="vault")
+        await node.configure(own)
+        assert await is_repaired(node)
+        assert await accepted_by(node, former)
