@@ -36,8 +36,9 @@ MODULES = {
     **_moved("state.", "server.state.machine.", "restore_apply revocation sealing trust_apply"),
     "state.machine": "server.state.machine.state_machine",
     **_moved("state.", "server.state.settings.", "config_reader configuration provider_settings"),
+    "state.grants": "server.state.views.leaf_contents",
     "state.settings": "server.state.settings.comparison",
-    **_moved("state.", "server.state.views.", "contacts decisions denial evidence grants held_keys holders hosts"),
+    **_moved("state.", "server.state.views.", "contacts decisions denial evidence held_keys holders hosts"),
     **_moved("state.", "server.state.views.", "key_change levels lifecycle lineage links live_services partner_views"),
     **_moved("state.", "server.state.views.", "pods progress reasons receipt reissue reported restore_report risks"),
 }
@@ -46,6 +47,18 @@ _LEVELS = "server.state.stored.level_numbers."
 
 # Former path -> former name in that module -> present path and name.
 NAMES = {
+    "pki.leaf_der": {"Issuer": "pki.leaf_der.LeafSigner"},
+    "pki.proof": {"Endpoint": "pki.proof.Credentials"},
+    "kubernetes.settings": {"Endpoint": "host.signer.settings.APIServer"},
+    "kubernetes.part": {"Means": "host.signer.part.Dependencies"},
+    "api.serving.routing": {"Endpoint": "server.api.serving.routing.PathRoutes"},
+    "authority.federation.offers": {"Taken": "server.authority.federation.offers.FetchResult"},
+    "providers.vault.endpoint": {"Endpoint": "server.providers.vault.endpoint.VaultServer"},
+    "providers.vault.pki_engine": {"Issuer": "server.providers.vault.pki_engine.VaultIssuer"},
+    "client.model.answer": {"Shown": "client.model.answer.RootsAnswer"},
+    "workload.bundle_endpoint": {"Endpoint": "host.workload.bundle_endpoint.BundleListener"},
+    "authority.rotation.former_roots": _moved("", "server.authority.rotation.cross_signers.", "leaving"),
+    "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER"),
     "client.join_string": _moved("", "client.join_file.", "read_join"),
     "internode.releases": _moved("", _LEVELS, "FIRST_LEVEL HIGHEST_LEVEL"),
     "pki.certificates": _moved("", "pki.serials.", "SERIAL_BYTES serial_from"),

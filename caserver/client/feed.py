@@ -20,7 +20,7 @@ from msgspec import Struct, field
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities, Leaf, read_leaf
-from caserver.client.model.answer import Shown, read_shown
+from caserver.client.model.answer import RootsAnswer, read_shown
 from caserver.client.model.bundles import refusal
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import names_of
@@ -110,7 +110,7 @@ class Feed:
         self._memory = begin(services, start_with, now, wanted=trust_domain, renew=renew)
         self.identities = self._memory.identities  # the newest snapshot
         self._untimely = False  # a clock rejects a leaf, and the log has said so
-        self._asked_grants: Shown | None = None  # the last answer after which they were asked for
+        self._asked_grants: RootsAnswer | None = None  # the last answer after which they were asked for
         self._granted_to: Secret | None = None  # the token of that question, or of the first order
         self._follows_bundles = False  # that thread has started
         self._refused = frozenset[str]()  # services for which the last answer may lack new partners
@@ -313,7 +313,7 @@ class Feed:
                 self._keep_token(shown)
             self._await_work()
 
-    def _shown(self) -> Shown | None:
+    def _shown(self) -> RootsAnswer | None:
         """Return the last roots, unless the servers have failed since.
 
         The first attempt for the bundles must have ended, too, so that the first files are complete.
@@ -347,7 +347,7 @@ class Feed:
             _log.warning("invalid certificates for %s: %s", _listed([*problems]), next(iter(problems.values())))
         self._untimely = bool(problems)
 
-    def _keep_token(self, shown: Shown) -> None:
+    def _keep_token(self, shown: RootsAnswer) -> None:
         """Log in between renewals, too, so that a refusal shows long before a leaf expires."""
         try:
             token = self._servers.log_in()
@@ -357,7 +357,7 @@ class Feed:
             self._note({_TOKEN: ""})
             self._follow_grants(shown, token)
 
-    def _follow_grants(self, shown: Shown, token: Secret | None) -> None:
+    def _follow_grants(self, shown: RootsAnswer, token: Secret | None) -> None:
         """Ask for the grants after a change, or with another token: a join makes this machine another host.
 
         A failed question is repeated with the next roots. No order is under way in this thread.
@@ -388,7 +388,7 @@ class Feed:
             except ValueError as exc:
                 raise ClientError("the server answered something else than grants") from exc
 
-    def _order(self, shown: Shown, services: Sequence[str]) -> bool:
+    def _order(self, shown: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
         csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
@@ -407,7 +407,7 @@ class Feed:
         self._note({_TOKEN: ""})
         return self._receive(shown, private_keys, results)
 
-    def _receive(self, asked: Shown, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
+    def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""
         new, problems = dict[str, Leaf](), dict[str, str]()
         for (service, key), result in zip(private_keys.items(), results, strict=True):
@@ -489,7 +489,7 @@ def _log_lost_names(former: Mapping[str, Leaf], new: Mapping[str, Leaf]) -> None
             _log.warning("the new leaf of %s lacks %s; if clients need that, see `caserver help names`", service, lost)
 
 
-def _spiffe_id(shown: Shown, service: str) -> str:
+def _spiffe_id(shown: RootsAnswer, service: str) -> str:
     return ServiceID(shown.trust_domain, shown.datacenter, service).uri
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, TrustBundle
-from caserver.client.model.answer import Shown
+from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.clocks import Now
 from caserver.client.model.roots import LATE_STEP, STEP, followed, handed_over
 from caserver.client.model.stored import from_trust, to_trust
@@ -15,7 +15,7 @@ __all__ = ["LATE_STEP", "STEP", "with_lost_roots"]
 
 
 def with_lost_roots(
-    held: Identities, shown: Shown, trust: Trust, *, window: float, is_late: bool
+    held: Identities, shown: RootsAnswer, trust: Trust, *, window: float, is_late: bool
 ) -> tuple[TrustBundle, Trust]:
     """Return the trust bundle for services, and ``trust`` with the lost roots in it.
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from caserver.client.client import UnexpectedResponse
 from caserver.client.effect import Effect, History, first_of, is_failure
-from caserver.client.model.answer import Shown
+from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.leaves import is_outdated
 from caserver.client.model.step import Memory
@@ -98,7 +98,7 @@ class Reporter:
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
         self._changed = servers.runtime.condition()  # guards everything below
-        self._shown: Shown | None = None  # None while the servers fail
+        self._shown: RootsAnswer | None = None  # None while the servers fail
         self._caller: object = None
         self._supplies: Mapping[str, _Supply] = {}
         self._effects: Mapping[str, Effect] = {}
@@ -265,7 +265,7 @@ class OwnReporter(Reporter):
             self.finish(_CLOSE_WITHIN)
 
 
-def _supplies(memory: Memory, shown: Shown, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
+def _supplies(memory: Memory, shown: RootsAnswer, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
     found, time = {}, memory.clock.at(now)
     for name, service in memory.services.items():
         if (held := service.newest) is None:

@@ -1,6 +1,6 @@
 """Sign leaves, with a fast path for P-256 leaf keys.
 
-Leaves of one batch differ only in serial number, key and names. ``Issuer`` encodes everything between these values once for
+Leaves of one batch differ only in serial number, key and names. ``LeafSigner`` encodes everything between these values once for
 each validity and length of the names. Other key types use the builder of ``certificates``; a test compares the bytes of both
 paths.
 """
@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.common.environment import PrivateKey
+from caserver.former import keep_names
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate
 
@@ -68,7 +69,7 @@ def _alternative_name_header(size: int, *, critical: bool) -> bytes:
     return _header(_SEQUENCE, len(head) + size) + head
 
 
-class Issuer:
+class LeafSigner:
     """A signing certificate and its key; thread-safe. The same template always gives the same bytes."""
 
     def __init__(self, certificate_pem: str, key: PrivateKey) -> None:
@@ -140,3 +141,6 @@ def is_plain_p256(public_key: bytes) -> bool:
 def _authority_extension(digest: bytes) -> bytes:
     identifier = _tlv(_SEQUENCE, _tlv(_KEY_ID_TAG, digest))
     return _tlv(_SEQUENCE, _AUTHORITY_ID + _tlv(_OCTET_STRING, identifier))
+
+
+keep_names(__name__)

@@ -18,6 +18,7 @@ from msgspec import Struct
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
+from caserver.former import keep_names
 from caserver.pki.certificates import extension, load_certificate, read_all
 from caserver.pki.chain import time_fault, unexpired
 from caserver.pki.java_paths import java_fault, order_fault
@@ -29,7 +30,7 @@ _MAX_ROUNDS = 16  # a TLS 1.3 handshake needs three
 _PING = b"\x00"
 
 
-class Endpoint(Struct, frozen=True):
+class Credentials(Struct, frozen=True):
     """A leaf with its chain and key, as a proxy uses it."""
 
     chain_pem: str  # the leaf, then its intermediates
@@ -40,7 +41,7 @@ class Cell(Struct, frozen=True):
     """One handshake of the proof: ``endpoint`` meets a peer that trusts the root certificates ``bundle`` (PEM)."""
 
     name: str  # "new leaf, old bundle"
-    endpoint: Endpoint
+    endpoint: Credentials
     bundle: tuple[str, ...]
     openssl_only: bool = False
 
@@ -128,3 +129,6 @@ def _shake_hands(server_context: ssl.SSLContext, client_context: ssl.SSLContext)
         if client.done and server.done and client.received() and server.received():
             return
     raise ssl.SSLError("the handshake did not finish")
+
+
+keep_names(__name__)

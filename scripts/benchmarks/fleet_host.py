@@ -27,7 +27,7 @@ from caserver.client import feed, host_proofs, login, reports
 from caserver.client.effect import History
 from caserver.client.leaf import TrustBundle, read_leaf
 from caserver.client.machine import describe_machine
-from caserver.client.model.answer import Shown
+from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.chains import Anchors, shortened
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
@@ -69,8 +69,8 @@ class _Files(NamedTuple):
 
 
 @cache
-def _shown(body: bytes) -> Shown:
-    return msgspec.json.decode(body, type=Shown)
+def _shown(body: bytes) -> RootsAnswer:
+    return msgspec.json.decode(body, type=RootsAnswer)
 
 
 _tags: dict[tuple[str, bytes], tuple[tuple[str, ...], tuple[str, ...]]] = {}  # all leaves of one root share them

@@ -13,6 +13,7 @@ from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say
 from caserver.cli.waiting import pause
 from caserver.common.text.fields import go_duration
+from caserver.former import keep_names
 
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
@@ -315,3 +316,6 @@ COMMANDS = (
         run=_revoke,
     ),
 )
+
+
+keep_names(__name__)

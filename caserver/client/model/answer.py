@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError
 from caserver.errors import InvalidConfig
+from caserver.former import keep_names
 from caserver.pki import bundle_list, diagnosis, effect_report
 from caserver.pki.certificates import load_certificate
 from caserver.pki.spiffe import is_chosen
@@ -58,7 +59,7 @@ class Signing(Struct, frozen=True):
     naming: str  # changes with the names that all services get; empty if they get none
 
 
-class Shown(Struct, frozen=True, rename="pascal"):
+class RootsAnswer(Struct, frozen=True, rename="pascal"):
     """The roots that one server shows, with the facts in its headers. One root is active."""
 
     trust_domain: str
@@ -113,13 +114,13 @@ class Shown(Struct, frozen=True, rename="pascal"):
         return max((at for name, at in withdrawals.items() if name not in (self.withdrawn or ())), default=0.0)
 
 
-def read_shown(answer: Answer) -> Shown:
+def read_shown(answer: Answer) -> RootsAnswer:
     """Read the answer of ``/v1/connect/ca/roots``; ClientError if it is malformed or has no active root."""
     headers = answer.headers
     withdrawn, restored = headers["X-Caserver-Withdrawn"], headers["X-Caserver-Restored"]
     returned = _items(headers.get("X-Caserver-Returned", ""))
     try:
-        shown = msgspec.json.decode(answer.body, type=Shown)
+        shown = msgspec.json.decode(answer.body, type=RootsAnswer)
         if not any(each.active for each in shown.roots):
             raise ClientError("the server has no active root")
         for pem in (*(each.pem for each in shown.roots), *shown.intermediates):
@@ -145,3 +146,6 @@ def read_shown(answer: Answer) -> Shown:
 
 def _items(header: str) -> tuple[str, ...]:
     return tuple(filter(None, header.split(",")))
+
+
+keep_names(__name__)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from caserver.client.client import ClientError
 from caserver.client.leaf import TrustBundle
-from caserver.client.model.answer import DEV, Root, Shown
+from caserver.client.model.answer import DEV, Root, RootsAnswer
 from caserver.client.model.bundles import Bundles
 from caserver.client.model.clocks import Now
 
@@ -73,10 +73,10 @@ class KnownCA(Struct, frozen=True):
     records: Mapping[str, Record] = {}  # by fingerprint, oldest first; servers name only the beginning of a barred one
     certificates: Mapping[str, bytes] = {}  # DER of trusted roots; after a start, some may be missing
     index: int = 0  # at which the listed roots were first seen; 0 if no server has shown them
-    restored: int | None = None  # as in ``Shown``
-    returns: Mapping[str, int] = {}  # as in ``Shown``; the highest counts so far
+    restored: int | None = None  # as in ``RootsAnswer``
+    returns: Mapping[str, int] = {}  # as in ``RootsAnswer``; the highest counts so far
     bundles: Bundles = Bundles()
-    bundles_version: str | None = None  # the ``Shown.bundles`` for which they were fetched; None after a start
+    bundles_version: str | None = None  # the ``RootsAnswer.bundles`` for which they were fetched; None after a start
 
     @property
     def trusted(self) -> frozenset[str]:
@@ -111,12 +111,12 @@ class KnownCA(Struct, frozen=True):
         """Return whether the CA has withdrawn a root, or may have."""
         return isinstance(self.records.get(name) or self.record(name), Removed | Barred)
 
-    def is_shown(self, shown: Shown) -> bool:
+    def is_shown(self, shown: RootsAnswer) -> bool:
         """Return whether an answer is of this CA, at any time of its life."""
         return shown.is_of(self.trust_domain, self.origin, self.trusted, lambda root: self.has_dropped(root.name))
 
 
-def ca_of(shown: Shown, ours: KnownCA | None, wanted: str) -> KnownCA:
+def ca_of(shown: RootsAnswer, ours: KnownCA | None, wanted: str) -> KnownCA:
     """Return ``ours``, or a new CA to which the client may move; otherwise ClientError. ``wanted`` is the user's trust domain."""
     if wanted and shown.trust_domain != wanted:
         raise ClientError(f'the server has the trust domain {shown.trust_domain}, but trust_domain is "{wanted}"')
@@ -132,7 +132,7 @@ def ca_of(shown: Shown, ours: KnownCA | None, wanted: str) -> KnownCA:
     )
 
 
-def classify(ca: KnownCA, shown: Shown) -> News:
+def classify(ca: KnownCA, shown: RootsAnswer) -> News:
     """Return the events between the last answer and this one."""
     news = News(0)
     if shown.is_restored_since(ca.index, ca.restored):
@@ -142,7 +142,7 @@ def classify(ca: KnownCA, shown: Shown) -> News:
     return news
 
 
-def followed(ca: KnownCA, shown: Shown, now: Now, *, is_late: bool) -> KnownCA:
+def followed(ca: KnownCA, shown: RootsAnswer, now: Now, *, is_late: bool) -> KnownCA:
     """Return the CA after one of its answers; ClientError if it signs with a root that it has removed.
 
     ``is_late`` means that the client did not run just before, so others may have known the news for long, or not at all.
@@ -196,7 +196,7 @@ def handed_over(ca: KnownCA, now: Now, *, is_needed: bool) -> KnownCA:
     )
 
 
-def _after_returns(ca: KnownCA, shown: Shown) -> tuple[KnownCA, Shown]:
+def _after_returns(ca: KnownCA, shown: RootsAnswer) -> tuple[KnownCA, RootsAnswer]:
     """Return the CA without the bars that a return has ended, and the answer without withdrawals from before a return.
 
     The count orders withdrawals and returns of one root, whatever a backup, a late server or a clock says.
@@ -226,7 +226,7 @@ def _may_be_listed(record: Record | None, root: Root) -> bool:
     return not isinstance(record, Barred)
 
 
-def _newly_barred(ca: KnownCA, shown: Shown, now: Now) -> dict[str, Barred]:
+def _newly_barred(ca: KnownCA, shown: RootsAnswer, now: Now) -> dict[str, Barred]:
     """Return new withdrawals, and the roots that a backup from before one brings back: they may accept the stolen key."""
     # Either clock may be wrong, but a withdrawal follows the creation of the root that replaces the withdrawn one.
     at, forgotten = max(min(shown.time, now.wall), shown.active.not_before + 1), _forgotten_at(ca, shown)
@@ -236,13 +236,13 @@ def _newly_barred(ca: KnownCA, shown: Shown, now: Now) -> dict[str, Barred]:
     return withdrawn | {each.name: Barred(None) for each in saved if not each.name.startswith(known)}
 
 
-def _forgotten_at(ca: KnownCA, shown: Shown) -> float:
+def _forgotten_at(ca: KnownCA, shown: RootsAnswer) -> float:
     """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
     barred = ca.having(Barred) if News.RESTORE in classify(ca, shown) else {}
     return shown.latest_lacking({name: each.at or 0.0 for name, each in barred.items()})
 
 
-def _repeats_withdrawal(ca: KnownCA, shown: Shown, *, is_late: bool) -> bool:
+def _repeats_withdrawal(ca: KnownCA, shown: RootsAnswer, *, is_late: bool) -> bool:
     """Return whether a withdrawal may only repeat one that the backup lacks, while other clients still move.
 
     Any other withdrawal ends the trust in lost roots at once: a cluster cannot name a root that it has lost.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from caserver.client.leaf import Identities, Leaf, TrustBundle
 from caserver.client.model import leaves
-from caserver.client.model.answer import Shown, Signing
+from caserver.client.model.answer import RootsAnswer, Signing
 from caserver.client.model.bundles import Bundles, learned
 from caserver.client.model.chains import Anchors
 from caserver.client.model.clocks import SKEW, Now, ServerClock
@@ -36,14 +36,14 @@ class Granted(Struct, frozen=True):
     """A server has named the present grants, after the last leaves arrived."""
 
     revisions: Mapping[str, str]  # by service; without those that the client may not have
-    asked: str  # ``Shown.grants`` at the time of the question
+    asked: str  # ``RootsAnswer.grants`` at the time of the question
 
 
 class Fetched(Struct, frozen=True):
     """A server has sent the bundles beside the roots."""
 
     answer: BundleList
-    asked: Shown  # the roots at the time of the question
+    asked: RootsAnswer  # the roots at the time of the question
 
 
 class Failed(Struct, frozen=True):
@@ -58,7 +58,7 @@ class Refused(Struct, frozen=True):
     """A server has shown roots that must not be used. The other clients refuse them, too, so this one is not late."""
 
 
-Event = Shown | Signed | Granted | Fetched | Failed | Refused | None  # None: only time has passed
+Event = RootsAnswer | Signed | Granted | Fetched | Failed | Refused | None  # None: only time has passed
 
 
 class Memory(Struct, frozen=True):
@@ -68,14 +68,14 @@ class Memory(Struct, frozen=True):
     wanted: str = ""  # the user's trust domain
     ca: KnownCA | None = None  # of its leaves
     next_ca: KnownCA | None = None  # of the servers, if that is another one; it takes over with its first leaf
-    shown: Shown | None = None  # the last answer
+    shown: RootsAnswer | None = None  # the last answer
     shown_at: float = -inf  # monotonic
     has_missed: bool = False  # a part of the present handover, so other clients may have dropped the lost roots
     clock: ServerClock = ServerClock()
     started_at: float | None = None  # monotonic; of a new process, until it knows as much as the other clients
     due: Mapping[str, float] = {}  # monotonic time of the next order for each service
     identities: Identities = Identities()  # for the services; the version rises with each change
-    grants: str | None = None  # the last ``Shown.grants`` with which the leaves were compared
+    grants: str | None = None  # the last ``RootsAnswer.grants`` with which the leaves were compared
 
     @property
     def lacks_grants(self) -> bool:
@@ -130,7 +130,7 @@ def begin(
 def step(memory: Memory, event: Event, now: Now) -> Memory:
     """Return the memory after an event; ClientError for roots that must not be used."""
     match event:
-        case Shown():
+        case RootsAnswer():
             memory = _answered(memory, event, now)
         case Signed():
             memory = _signed(memory, event, now)
@@ -149,7 +149,7 @@ def step(memory: Memory, event: Event, now: Now) -> Memory:
     return _decided(memory, now)
 
 
-def check(memory: Memory, shown: Shown, now: Now) -> None:
+def check(memory: Memory, shown: RootsAnswer, now: Now) -> None:
     """Raise the ClientError with which ``step`` would refuse these roots."""
     followed(ca_of(shown, memory.ca, memory.wanted), shown, now, is_late=False)
 
@@ -174,7 +174,7 @@ def root_problem(memory: Memory, name: str) -> str:
     return ""
 
 
-def _answered(memory: Memory, shown: Shown, now: Now) -> Memory:
+def _answered(memory: Memory, shown: RootsAnswer, now: Now) -> Memory:
     memory = _resumed(memory, shown, now)
     is_starting = memory.started_at is not None and now.monotonic < memory.started_at + STEP
     before, clock = ca_of(shown, memory.ca, memory.wanted), memory.clock.answered(shown.time, now)
@@ -209,7 +209,7 @@ def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
     return replace(memory, services=services, grants=event.asked)
 
 
-def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, shown: Shown) -> KnownCA:
+def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, shown: RootsAnswer) -> KnownCA:
     """Return the CA with its bundles. Until its first leaf, each answer makes a CA anew; ``next_ca`` is the last one."""
     if next_ca is not None and next_ca.is_shown(shown):
         ca = replace(ca, bundles=next_ca.bundles, bundles_version=next_ca.bundles_version)
@@ -229,7 +229,7 @@ def _stored_ca(found: Identities, now: Now) -> KnownCA | None:
     return replace(from_trust(found.trust, found.bundle, now), bundles=found.bundles) if found.trust else None
 
 
-def _resumed(memory: Memory, shown: Shown, now: Now) -> Memory:
+def _resumed(memory: Memory, shown: RootsAnswer, now: Now) -> Memory:
     """Read a stored handover again at the first answer, by the clock that is nearer to it. The other one may be wrong."""
     trust = memory.identities.trust
     if memory.shown is not None or trust is None or (saved := trust.handover) is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from caserver.client.model.answer import Shown, fingerprint
+from caserver.client.model.answer import RootsAnswer, fingerprint
 
 
 class Handover(Struct, frozen=True):
@@ -36,7 +36,7 @@ class Trust(Struct, frozen=True):
     restored: int | None = None  # index of the latest restore, if the cluster names it
     handover: Handover | None = None
     revisions: tuple[str, ...] = ()  # a name for each of the latest values of ``roots``, oldest first
-    returns: dict[str, int] = {}  # as in ``Shown``; the highest counts so far
+    returns: dict[str, int] = {}  # as in ``RootsAnswer``; the highest counts so far
     stamps: dict[str, Stamp] = {}  # by the fingerprint of a leaf; without empty ones
 
     @property
@@ -48,14 +48,14 @@ class Trust(Struct, frozen=True):
         """Whether the CA has withdrawn a root, or may have."""
         return fingerprint(der) in self.removed or fingerprint(der).startswith(self.withdrawn)
 
-    def is_same_ca(self, shown: Shown) -> bool:
+    def is_same_ca(self, shown: RootsAnswer) -> bool:
         """Whether an answer is of this CA, at any time of its life."""
         return shown.is_of(self.trust_domain, self.origin, self.roots, lambda root: self.has_dropped(root.der))
 
-    def is_restored(self, shown: Shown) -> bool:
+    def is_restored(self, shown: RootsAnswer) -> bool:
         """Whether the CA was restored since the last answer."""
         return shown.is_restored_since(self.index, self.restored)
 
-    def forgotten_at(self, shown: Shown) -> float:
+    def forgotten_at(self, shown: RootsAnswer) -> float:
         """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
         return shown.latest_lacking(self.named) if self.is_restored(shown) else 0.0

@@ -27,7 +27,7 @@ from caserver.common.environment import wait_at_most
 from caserver.host.signer.api import KubernetesError
 from caserver.host.signer.objects import GROUP, REQUESTS, Pod, pod_event, verdict
 from caserver.host.signer.orders import Denial, Result, Signed, check_pod, check_request, order_for, read_result
-from caserver.host.signer.part import Means, Part
+from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.roots import Roots
 from caserver.host.signer.rules import NoService
 from caserver.host.signer.watch import Waiting, Watch
@@ -52,7 +52,7 @@ _log = structlog.get_logger("caserver.signer")
 class Answers:
     """Works through the table of a watch."""
 
-    def __init__(self, means: Means, watch: Watch, roots: Roots) -> None:
+    def __init__(self, means: Dependencies, watch: Watch, roots: Roots) -> None:
         self._means, self._watch, self._roots = means, watch, roots
         self.part = Part(means, "leaves", "get leaves")
         self.results = Counter({"issued": 0, "denied": 0})

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from caserver.client.client import ClientError
 from caserver.common.environment import first, wait_at_most
-from caserver.host.signer.part import Means, Part
+from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.roots import Roots
 
 _PATH = "/v1/connect/ca/pods"
@@ -40,7 +40,7 @@ class _Held(Struct, frozen=True, rename="pascal"):
 class Holders:
     """Keeps the servers' list of pods true."""
 
-    def __init__(self, means: Means, roots: Roots) -> None:
+    def __init__(self, means: Dependencies, roots: Roots) -> None:
         self._means, self._roots = means, roots
         self.part = Part(means, "holders", "report on the pods")
         self._delivered, self._has_news = dict[str, str](), asyncio.Event()  # serial number -> UID of the pod

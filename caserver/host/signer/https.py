@@ -16,7 +16,7 @@ from caserver.common.environment import Clock, release
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.host.signer.api import JSON, KubernetesError
 from caserver.host.signer.objects import Failure
-from caserver.host.signer.settings import Endpoint
+from caserver.host.signer.settings import APIServer
 from caserver.pki.tls import backend_context
 
 _CONNECTIONS = 16
@@ -28,7 +28,7 @@ _SHOWN_MAX = 400  # characters of an error
 class HTTPS:
     """A ``Transport``. Kubernetes replaces the files of token and CA, so each call reads them."""
 
-    def __init__(self, endpoint: Endpoint, clock: Clock) -> None:
+    def __init__(self, endpoint: APIServer, clock: Clock) -> None:
         self._endpoint, self._clock = endpoint, clock
         self._tls: tuple[str, ssl.SSLContext] | None = None  # with the content of the file
         self._ahead = clock.now().timestamp() - clock.monotonic()

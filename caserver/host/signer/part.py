@@ -20,7 +20,7 @@ _log = structlog.get_logger("caserver.signer")
 
 
 @dataclass(frozen=True)
-class Means:
+class Dependencies:
     """The settings and the surroundings that all loops share."""
 
     settings: Settings
@@ -38,7 +38,7 @@ class Means:
 class Part:
     """Repeats a round of work for ever. No failure ends it."""
 
-    def __init__(self, means: Means, name: str, task: str) -> None:
+    def __init__(self, means: Dependencies, name: str, task: str) -> None:
         """``task`` continues the words "cannot" in the log."""
         self.name, self._task = name, task
         self.problem = ""

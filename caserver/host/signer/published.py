@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
 from caserver.client.leaf import Leaf, TrustBundle
-from caserver.client.model.answer import Shown, fingerprint
+from caserver.client.model.answer import RootsAnswer, fingerprint
 from caserver.client.model.clocks import Now
 from caserver.client.model.roots import ca_of, followed, handed_over
 from caserver.client.model.stored import from_trust, to_trust
@@ -74,7 +74,7 @@ def read_published(stored: Bundle) -> Published | None:
     return Published(memory, TrustBundle(memory.trust.trust_domain, roots))
 
 
-def after(before: Published | None, shown: Shown, time: float, *, wanted: str, renewal: float) -> Published:
+def after(before: Published | None, shown: RootsAnswer, time: float, *, wanted: str, renewal: float) -> Published:
     """Return the roots after an answer of the servers; ClientError if its roots must not be used.
 
     ``wanted`` is the operator's trust domain. A root that a restore has lost stays for the ``renewal`` seconds that pods need.

@@ -17,11 +17,11 @@ import structlog
 
 from caserver.client.client import Answer
 from caserver.client.leaf import Leaf
-from caserver.client.model.answer import Shown, read_shown
+from caserver.client.model.answer import RootsAnswer, read_shown
 from caserver.common.pod_times import PROJECTION, renewal_time
 from caserver.host.signer.api import KubernetesError
 from caserver.host.signer.objects import BUNDLES, GROUP, Bundle
-from caserver.host.signer.part import Means, Part
+from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.published import ANNOTATION, Published, after, read_published
 
 _PAUSE = 0.25  # seconds between two rounds, in case something answers blocking queries at once
@@ -33,7 +33,7 @@ _log = structlog.get_logger("caserver.signer")
 class Roots:
     """Keeps the bundle current."""
 
-    def __init__(self, means: Means) -> None:
+    def __init__(self, means: Dependencies) -> None:
         self._means = means
         self.part = Part(means, "roots", "publish the roots")
         self.confirmed = asyncio.Event()  # a server has shown the published CA; only then do others call the servers
@@ -103,7 +103,7 @@ class Roots:
         """Raise ClientError if the roots of a server must not be used. Any thread calls it."""
         self._after(read_shown(answer))
 
-    def _after(self, shown: Shown) -> Published:
+    def _after(self, shown: RootsAnswer) -> Published:
         settings = self._means.settings
         is_steady = self._means.clock.monotonic() > self._hindered_at + _CATCHING_UP
         renewal = renewal_time(settings.refresh_after) if is_steady else inf

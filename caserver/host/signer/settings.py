@@ -33,7 +33,7 @@ _LABEL = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
 _SIGNER = re.compile(rf"{_LABEL}(?:\.{_LABEL})+/{_LABEL}(?:\.{_LABEL})*")
 
 
-class Endpoint(Struct, frozen=True):
+class APIServer(Struct, frozen=True):
     """The API server of Kubernetes."""
 
     address: str  # URL
@@ -45,7 +45,7 @@ class Settings(Struct, frozen=True):
     """The checked settings of one signer."""
 
     access: Access
-    endpoint: Endpoint
+    endpoint: APIServer
     rules: Rules
     signer_name: str = SIGNER_NAME
     cluster_name: str = ""
@@ -94,7 +94,7 @@ def _signer_name(top: Fields) -> str:
     return name
 
 
-def _endpoint(top: Fields, environ: Mapping[str, str]) -> Endpoint:
+def _endpoint(top: Fields, environ: Mapping[str, str]) -> APIServer:
     fields = Fields(top.mapping("kubernetes"), where="kubernetes", exact=True)
     host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
     address = fields.text("address") or (host and f"https://{f'[{host}]' if ':' in host else host}:{port}")
@@ -107,4 +107,4 @@ def _endpoint(top: Fields, environ: Mapping[str, str]) -> Endpoint:
     ca_file, token_file = absolute_path(fields, "ca_file"), absolute_path(fields, "token_file")
     fields.finish()
     top.faults += fields.faults
-    return Endpoint(address.rstrip("/"), ca_file or _ACCOUNT / "ca.crt", token_file or _ACCOUNT / "token")
+    return APIServer(address.rstrip("/"), ca_file or _ACCOUNT / "ca.crt", token_file or _ACCOUNT / "token")

@@ -24,7 +24,7 @@ from caserver.host.signer.answers import Answers
 from caserver.host.signer.api import Kubernetes, Transport
 from caserver.host.signer.holders import Holders
 from caserver.host.signer.https import HTTPS
-from caserver.host.signer.part import Means
+from caserver.host.signer.part import Dependencies
 from caserver.host.signer.roots import Roots
 from caserver.host.signer.settings import Settings
 from caserver.host.signer.watch import Watch
@@ -76,7 +76,7 @@ class Signer:
     def __init__(self, settings: Settings, transport: Transport, runtime: Runtime, workers: Workers) -> None:
         access = settings.access
         self._servers: Servers = servers_of(access, credentials_of(access, self._send_login, runtime), runtime=runtime)
-        means = Means(settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers)
+        means = Dependencies(settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers)
         self._roots = Roots(means)
         self._holders = Holders(means, self._roots)
         self._watch = Watch(means, self._holders.delivered)

@@ -16,7 +16,7 @@ from caserver.errors import CaserverError
 from caserver.host.signer.api import KubernetesError, decoded
 from caserver.host.signer.objects import GROUP, REQUESTS, Failure, Object, Request, WatchEvent
 from caserver.host.signer.orders import Signed
-from caserver.host.signer.part import Means, Part
+from caserver.host.signer.part import Dependencies, Part
 from caserver.pki.certificates import read_first, serial_text
 
 # Seconds.
@@ -50,7 +50,7 @@ class Waiting:
 class Watch:
     """Keeps the table of open requests."""
 
-    def __init__(self, means: Means, delivered: Callable[[str, str], None]) -> None:
+    def __init__(self, means: Dependencies, delivered: Callable[[str, str], None]) -> None:
         """``delivered`` gets the UID of the pod and the serial number of each leaf that any signer has written."""
         self._means, self._delivered = means, delivered
         self.part = Part(means, "watch", "watch the requests")

@@ -27,7 +27,7 @@ FRESH = 1.0  # seconds for which an answer or a failure is reused
 ANSWER_WITHIN = 5.0  # seconds that a client waits for the servers
 _JSON = {"Content-Type": "application/json"}
 
-Endpoint = tuple[tuple[str, int], str]  # host and port, and the service whose leaf it presents
+BundleListener = tuple[tuple[str, int], str]  # host and port, and the service whose leaf it presents
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -47,13 +47,13 @@ class BundleEndpoints:
     def __init__(self, source: Source, call: Callable[[], Answer], *, clock: Clock, workers: Workers) -> None:
         """``call`` gets ``PATH`` from a server, and blocks."""
         self._source, self._call, self._clock, self._workers = source, call, clock, workers
-        self._open: dict[Endpoint, tuple[Listening, asyncio.Task[None]]] = {}
+        self._open: dict[BundleListener, tuple[Listening, asyncio.Task[None]]] = {}
         self._request: asyncio.Task[bytes | None] | None = None  # the last one
         self._answered_at = -inf  # monotonic
         self._served = "", 0  # trust domain and sequence number
         self._problem = ""
 
-    async def serve(self, wanted: Collection[Endpoint]) -> None:
+    async def serve(self, wanted: Collection[BundleListener]) -> None:
         """Open and close listeners; OSError if an address cannot be used."""
         for each in self._open.keys() - wanted:
             listening, renewal = self._open.pop(each)

@@ -384,7 +384,7 @@ class Authority:
         try:
             await self._initialization.from_file(initial)
         except ProviderUnavailable:
-            await self._reach.give_way_for(initial.provider)
+            await self._reach.transfer_leadership_if_devices_fail(initial.provider)
             raise
         await self._tokens.initialize()
         self._warn_of_differences(initial)
@@ -452,14 +452,14 @@ class Authority:
 
     async def _signed(self, sign: Callable[[], Awaitable[tuple[IssuedLeaf | Failure, ...]]]) -> LeavesSigned:
         if problem := self._reach.problem:  # the ledger gets no leaves that cannot be signed
-            await self._reach.give_way()
+            await self._reach.transfer_leadership_if_key_fails()
             raise ProviderUnavailable(problem)
         epoch = self._log.state.ca_epoch
         try:
             return LeavesSigned(await sign())
         except ProviderUnavailable as exc:
             if self._log.state.ca_epoch == epoch:  # otherwise the failure may be that of a former key
-                await self._reach.give_way(exc)
+                await self._reach.transfer_leadership_if_key_fails(exc)
             raise
         except NotInitialized as exc:
             if not self._start_error:
@@ -471,7 +471,7 @@ class Authority:
         admit_again = self._admission(caller, request)
         if request.dry_run:
             return await self._rotation.change(request, caller.request_id, admit=admit_again)
-        await self._reach.give_way()
+        await self._reach.transfer_leadership_if_key_fails()
         self._log_write(caller)
         if isinstance(request, ChangeConfiguration) and self._initial is not None and not self.is_initialized:
             request = await self._initialization.from_request(request, self._initial, admit=admit_again)
@@ -494,7 +494,7 @@ class Authority:
         return await (self._change(caller, step) if isinstance(step, RotateRoot) else self._change_root(caller, step))
 
     async def _make_csr(self, caller: Caller, request: MakeCSR) -> CSRMade:
-        await self._reach.give_way()
+        await self._reach.transfer_leadership_if_key_fails()
         return await self._signing_request.change(caller, request, admit=self._admission(caller, request))
 
     async def _abandon_cleanup(self, caller: Caller, request: AbandonCleanup) -> Removed:

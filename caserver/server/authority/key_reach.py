@@ -95,7 +95,7 @@ class KeyReach:
                 await self._hand_over(check)
             await wait_at_most(self._clock, CHECK_EVERY, self._log.changed(_occasion, seen))
 
-    async def give_way(self, failure: CaserverError | None = None) -> None:
+    async def transfer_leadership_if_key_fails(self, failure: CaserverError | None = None) -> None:
         """Raise NotLeader if this server cannot use the active key, and another one has taken over.
 
         ``failure`` is that of a signature with this key.
@@ -109,8 +109,8 @@ class KeyReach:
         if self.problem and await self._hand_over(check):
             raise NotLeader(self._problem)
 
-    async def give_way_for(self, *providers: str) -> None:
-        """Like ``give_way``, for work that needs the devices of these providers; they are tested now."""
+    async def transfer_leadership_if_devices_fail(self, *providers: str) -> None:
+        """Like ``transfer_leadership_if_key_fails``, for work that needs the devices of these providers; they are tested now."""
         active = active_key(self._log.state)
         for name in dict.fromkeys(providers):
             check = active if active and active.provider == name else CheckKey(name)

@@ -42,7 +42,7 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, passed
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.denial import denial
-from caserver.server.state.views.grants import OUTDATED, revision_for
+from caserver.server.state.views.leaf_contents import OUTDATED, revision_for
 from caserver.server.state.views.lifecycle import epoch, renew_at
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import LAST_MINUTES

@@ -1,4 +1,4 @@
-"""Receipts and reports: which holder got which leaf, and what it has in effect. See ``state.holders`` for their use.
+"""Receipts and reports: which holder got which leaf, and what it has in effect. See ``state.views.holders`` for their use.
 
 A read must not cause a log entry, so both are only in memory. Each server passes all that it knows to the others: soon
 after it sent a leaf, when a server connects, before a census, and before it stops. They last while any server runs.

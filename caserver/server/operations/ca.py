@@ -248,7 +248,7 @@ class ShortenChains(Request[Plan], frozen=True):
 
 
 class Confirmations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The evidence for the last step of a revocation; ``state.evidence`` explains the members."""
+    """The evidence for the last step of a revocation; ``state.views.evidence`` explains the members."""
 
     step: RevocationStep  # the last one that is done
     confirmed: int

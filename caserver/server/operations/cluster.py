@@ -195,7 +195,7 @@ class CommitRestore(Request[RestoreProgress], frozen=True):
     """Replace the state by the stored pieces."""
 
     pieces: int
-    digest: str  # of all pieces, by ``state.restore_apply.next_digest``
+    digest: str  # of all pieces, by ``state.machine.restore_apply.next_digest``
 
 
 @operation(MANAGEMENT, STEP_TIMEOUT)

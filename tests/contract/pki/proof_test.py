@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from caserver.common.text.fields import Secret
 from caserver.pki import certificates, keys
 from caserver.pki.name_constraints import permits_domain
-from caserver.pki.proof import Cell, Endpoint, prove
+from caserver.pki.proof import Cell, Credentials, prove
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
@@ -25,7 +25,7 @@ CA_KEYS = ("ec-224", "ec-256", "ec-384", "ec-521", "rsa-2048")
 
 
 def quadrants(old: str, new: str, old_leaf: str, new_chain: str) -> list[Cell]:
-    before, after = Endpoint(old_leaf, KEY), Endpoint(new_chain, KEY)
+    before, after = Credentials(old_leaf, KEY), Credentials(new_chain, KEY)
     return [
         Cell("old leaf, old bundle", before, (old,)),
         Cell("old leaf, both", before, (old, new)),
@@ -36,7 +36,7 @@ def quadrants(old: str, new: str, old_leaf: str, new_chain: str) -> list[Cell]:
 
 
 def test_validity_is_checked_at_the_given_time():
-    cells = [Cell("leaf", Endpoint(mesh.leaf(root("ec-256"), "ec-256"), KEY), (root("ec-256"),))]
+    cells = [Cell("leaf", Credentials(mesh.leaf(root("ec-256"), "ec-256"), KEY), (root("ec-256"),))]
 
     assert prove(cells, NOW) == []
     assert prove(cells, NOW + timedelta(days=365))[0].endswith("expired at 2030-06-04T11:59:00Z")
@@ -98,7 +98,7 @@ SPECIAL_ROOTS: list[tuple[str, str | None]] = [
 
 @pytest.mark.parametrize(("pem", "reason"), SPECIAL_ROOTS)
 def test_the_extensions_of_a_root_are_enforced(pem: str, reason: str | None):
-    failures = prove([Cell("x", Endpoint(mesh.leaf(pem, "ec-256"), KEY), (pem,))], NOW)
+    failures = prove([Cell("x", Credentials(mesh.leaf(pem, "ec-256"), KEY), (pem,))], NOW)
 
     assert (failures == []) == (reason is None), failures
 
@@ -129,7 +129,7 @@ def test_dns_names_are_permitted_if_openssl_accepts_all_of_them(permitted: list[
     )
     pem = special_root(limits=(limits, True))
     orders = [replace(mesh.order(name), dns_names=(f"{name}.service.consul",)) for name in ("web", "db")]
-    failures = prove([Cell("x", Endpoint(mesh.leaf(pem, "ec-256", each), KEY), (pem,)) for each in orders], NOW)
+    failures = prove([Cell("x", Credentials(mesh.leaf(pem, "ec-256", each), KEY), (pem,)) for each in orders], NOW)
 
     assert permits_domain(limits, "service.consul") == (failures == [])
 
@@ -139,8 +139,8 @@ def test_the_path_length_is_enforced():
     new = root("rsa-2048")
     chain = mesh.leaf(new, "rsa-2048") + crossed(new, old=narrow, old_key="ec-256")
 
-    assert prove([Cell("x", Endpoint(mesh.leaf(narrow, "ec-256"), KEY), (narrow,))], NOW) == []
-    assert prove([Cell("x", Endpoint(chain, KEY), (narrow,))], NOW) == [
+    assert prove([Cell("x", Credentials(mesh.leaf(narrow, "ec-256"), KEY), (narrow,))], NOW) == []
+    assert prove([Cell("x", Credentials(chain, KEY), (narrow,))], NOW) == [
         "x: the TLS handshake failed: path length constraint exceeded"
     ]
 
@@ -148,7 +148,7 @@ def test_the_path_length_is_enforced():
 def test_an_expired_intermediate_does_not_count():
     old, new = root("ec-256"), root("rsa-2048")
     chain = mesh.leaf(new, "rsa-2048") + crossed(new, old=old, old_key="ec-256", days=1)
-    cells = [Cell("x", Endpoint(chain, KEY), (old,))]
+    cells = [Cell("x", Credentials(chain, KEY), (old,))]
 
     assert prove(cells, NOW) == []
     assert "unable to get local issuer certificate" in prove(cells, NOW + timedelta(days=2))[0]
@@ -165,14 +165,14 @@ def test_a_root_without_basic_constraints_fails():
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(f"spiffe://{mesh.TRUST_DOMAIN}")])
     bare = certificates.to_pem(builder.add_extension(names, critical=False).sign(key, hashes.SHA256()))
 
-    failures = prove([Cell("new leaf, new bundle", Endpoint(mesh.leaf(bare, "rsa-2048"), KEY), (bare,))], NOW)
+    failures = prove([Cell("new leaf, new bundle", Credentials(mesh.leaf(bare, "rsa-2048"), KEY), (bare,))], NOW)
 
     assert failures == ["new leaf, new bundle: the TLS handshake failed: invalid CA certificate"]
 
 
 def test_a_wrong_leaf_key_fails():
     cell = Cell(
-        "x", Endpoint(mesh.leaf(root("ec-256"), "ec-256"), keys.pkcs8_pem(private_key("ec-256"))), (root("ec-256"),)
+        "x", Credentials(mesh.leaf(root("ec-256"), "ec-256"), keys.pkcs8_pem(private_key("ec-256"))), (root("ec-256"),)
     )
 
     assert prove([cell], NOW) == ["x: the TLS handshake failed: KEY_VALUES_MISMATCH"]
@@ -181,7 +181,7 @@ def test_a_wrong_leaf_key_fails():
 def test_a_leaf_signed_with_a_wrong_key_fails():
     forged = mesh.leaf(root("ec-256"), "ec-256-b")
 
-    (failure,) = prove([Cell("x", Endpoint(forged, KEY), (root("ec-256"),))], NOW)
+    (failure,) = prove([Cell("x", Credentials(forged, KEY), (root("ec-256"),))], NOW)
 
     assert "certificate signature failure" in failure
 
@@ -190,7 +190,7 @@ def test_a_short_leaf_key_fails():
     weak = mesh.order(key_name="ec-224")
     cell = Cell(
         "x",
-        Endpoint(mesh.leaf(root("ec-256"), "ec-256", weak), keys.pkcs8_pem(private_key("ec-224"))),
+        Credentials(mesh.leaf(root("ec-256"), "ec-256", weak), keys.pkcs8_pem(private_key("ec-224"))),
         (root("ec-256"),),
     )
 
@@ -201,15 +201,15 @@ def test_a_short_leaf_key_fails():
 
 @pytest.mark.parametrize("chain", ["", "garbage"])
 def test_an_endpoint_without_a_certificate_fails(chain: str):
-    assert prove([Cell("x", Endpoint(chain, KEY), (root("ec-256"),))], NOW) == [
+    assert prove([Cell("x", Credentials(chain, KEY), (root("ec-256"),))], NOW) == [
         "x: the endpoint presents no certificate"
     ]
 
 
 def test_an_empty_bundle_fails():
-    assert len(prove([Cell("x", Endpoint(mesh.leaf(root("ec-256"), "ec-256"), KEY), ())], NOW)) == 1
+    assert len(prove([Cell("x", Credentials(mesh.leaf(root("ec-256"), "ec-256"), KEY), ())], NOW)) == 1
 
 
 def test_an_endpoint_does_not_show_its_key():
-    assert "<redacted>" in repr(Endpoint("chain", Secret("canary")))
-    assert "canary" not in repr(Endpoint("chain", Secret("canary")))
+    assert "<redacted>" in repr(Credentials("chain", Secret("canary")))
+    assert "canary" not in repr(Credentials("chain", Secret("canary")))

@@ -29,9 +29,9 @@ from caserver.pki.certificates import (
     root_common_name,
     to_pem,
 )
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.paths import leaf_refusal
-from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
+from caserver.pki.proof import Cell, Credentials, java_refusal, prove
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import InstallChain, MakeCSR, RotateRoot, UndoRotation
 from tests.testkit.builders import mesh
@@ -89,7 +89,7 @@ class Question:
     at: int = AT  # not for Go
 
     def proof(self) -> list[str]:
-        return prove([Cell("leaf", Endpoint("".join(self.chain), KEY), tuple(self.roots))], NOW)
+        return prove([Cell("leaf", Credentials("".join(self.chain), KEY), tuple(self.roots))], NOW)
 
     def by_rules(self) -> str | None:
         leaf, *chain = map(load_certificate, self.chain)
@@ -151,7 +151,7 @@ def hierarchy(chance: random.Random) -> list[Question]:
         issuer = authority(chance, chance.choice((active.name, "intermediate")), oddness)
         chain.insert(0, certify(issuer, active))
     order = replace(mesh.order(), dns_names=chance.choice(((), ("web.service.consul",))))
-    chain.insert(0, Issuer(certify(issuer, active), issuer.key).sign(order))
+    chain.insert(0, LeafSigner(certify(issuer, active), issuer.key).sign(order))
     pems = [certify(each, each) for each in roots]
     return [Question(chain, list(bundle)) for bundle in dict.fromkeys(((pems[0],), (chance.choice(pems),), (*pems,)))]
 
@@ -235,7 +235,7 @@ def test_the_proof_warns_of_everything_that_only_java_refuses():
         root, policy, own = (authority(chance, each, 0) for each in ("root", "policy", name(TRUST_DOMAIN, bytes(8))))
         policy.extensions.append((x509.NameConstraints([DNS(TRUST_DOMAIN)], None), True))
         chain = [certify(own, policy), certify(policy, root)]
-        questions.append(Question([Issuer(chain[0], own.key).sign(mesh.order()), *chain], [certify(root, root)]))
+        questions.append(Question([LeafSigner(chain[0], own.key).sign(mesh.order()), *chain], [certify(root, root)]))
     errors, only_we_warn = java_errors(questions), []
 
     for question, error in zip(questions, errors, strict=True):

@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from caserver.cli.ca.revoke import Run
 from caserver.client.feed import Feed
-from caserver.client.model.answer import Shown
+from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.clocks import SKEW
 from caserver.client.model.roots import Listed
 from caserver.client.model.step import Granted, step
@@ -24,7 +24,7 @@ from tests.sim.mesh.world import Parts
 
 def _keeps_its_plan(memory, event, now):
     """The next order stays at the same time of the servers, also when their clock goes back."""
-    back = -memory.clock.jump(event.time, now) if isinstance(event, Shown) and memory.shown else 0
+    back = -memory.clock.jump(event.time, now) if isinstance(event, RootsAnswer) and memory.shown else 0
     memory = step(memory, event, now)
     if back <= SKEW:
         return memory

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 from caserver.pki import keys
 from caserver.pki.certificates import LeafTemplate, cross_sign, make_root
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.spiffe import ServiceID
 from tests.testkit.keys import private_key
 
@@ -54,4 +54,4 @@ def order(service: str = "web", *, key_name: str = LEAF_KEY, hours: int = 72, st
 
 def leaf(issuer: str, issuer_key: str, template: LeafTemplate | None = None) -> str:
     """Sign a leaf."""
-    return Issuer(issuer, private_key(issuer_key)).sign(template or order())
+    return LeafSigner(issuer, private_key(issuer_key)).sign(template or order())

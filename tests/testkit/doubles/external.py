@@ -19,7 +19,7 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr
 from caserver.pki.keys import public_key_der
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.server.providers.ports import (
     Backend,
     Health,
@@ -252,4 +252,4 @@ class FakeVaultProvider:
             common_name=order.common_name,
         )
         self._server.signed.append(serial)
-        return SignedLeaf(Issuer(self._signer[1], self._signer[0]).sign(template), serial)
+        return SignedLeaf(LeafSigner(self._signer[1], self._signer[0]).sign(template), serial)

@@ -25,7 +25,7 @@ from caserver.pki import effect_report
 from caserver.pki.certificates import LeafTemplate, describe
 from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from tests.testkit.builders.mesh import DATACENTER, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
 
@@ -201,7 +201,7 @@ class FakeCA:
                 not_after=int(ends.timestamp()),
                 dns_names=dns_names(service, self.domains),
             )
-            leaf = Issuer(active.pem, private_key(active.key_name)).sign(template)
+            leaf = LeafSigner(active.pem, private_key(active.key_name)).sign(template)
             results.append({"CertPEM": leaf + "".join(active.intermediates), **self.grant_of(service)})
         return results
 

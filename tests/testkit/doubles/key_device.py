@@ -9,7 +9,7 @@ from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.errors import InvalidConfig
 from caserver.pki import certificates
 from caserver.pki.keys import load_private_key, pkcs8_pem
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.server.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.settings.provider_settings import ProviderSettings
@@ -104,7 +104,7 @@ class DeviceProvider:
         return Prepared(device.slots[slot][1], pkcs8_pem(self._key), (self._intermediate,), backend={"slot": slot})
 
     async def sign_leaves(self, orders):
-        issuer = Issuer(self._intermediate, self._key)
+        issuer = LeafSigner(self._intermediate, self._key)
         return [SignedLeaf(issuer.sign(order), order.serial) for order in orders]
 
     async def cross_sign(self, certificate_pem, *, csr_pem, **terms):

@@ -36,7 +36,7 @@ from caserver.pki.chain import (
     unexpired,
 )
 from caserver.pki.keys import public_key_der
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import NOW, crossed, root
 from tests.testkit.judges.paths import verify_chain
@@ -258,7 +258,7 @@ class TestExternalLeaf:
 
     def signed(self, template: LeafTemplate, issuer: tuple[PrivateKey, str] | None = None) -> str:
         key, pem = issuer or self.issuer()
-        return Issuer(pem, key).sign(template)
+        return LeafSigner(pem, key).sign(template)
 
     def refusal(self, pem: str) -> str:
         with pytest.raises(ProviderRefused) as refused:
@@ -297,7 +297,7 @@ class TestExternalLeaf:
         key, short = self.issuer(days=0)
         template = self.made(not_after=self.NOW + 3600)
         with pytest.raises(ProviderRefused, match="expires after its issuer"):
-            check_external_leaf(Issuer(short, key).sign(template), self.ordered(), short, now=self.NOW)
+            check_external_leaf(LeafSigner(short, key).sign(template), self.ordered(), short, now=self.NOW)
 
     @pytest.mark.parametrize(
         ("extension", "error"),

@@ -13,7 +13,7 @@ from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, load_certificate, sign_certificate, to_pem
 from caserver.pki.chain import check_leaf
 from caserver.pki.leaf_check import LeafCheck
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import root
 from tests.testkit.keys import private_key
@@ -59,7 +59,7 @@ def test_a_leaf_of_another_issuer_is_refused(check: Check):
 
 def test_a_leaf_signed_with_another_key_is_refused(check: Check):
     """Consul issues such leaves when the operator's key does not belong to the certificate."""
-    forged = Issuer(R0, private_key("ec-256-b")).sign(mesh.order())
+    forged = LeafSigner(R0, private_key("ec-256-b")).sign(mesh.order())
 
     with pytest.raises(RuntimeError, match="not signed by the issuer"):
         check(forged, mesh.order(), R0)
@@ -127,7 +127,7 @@ def test_one_check_serves_many_leaves():
 
 
 def test_subjects_and_addresses_are_checked_whatever_they_resemble():
-    check, issuer = LeafCheck(R0), Issuer(R0, private_key("ec-256"))
+    check, issuer = LeafCheck(R0), LeafSigner(R0, private_key("ec-256"))
     subjects, addresses = ("consul", "db.org", ""), (b"\x87\x04\x87\x04", b"%b%%", bytes(16))
     orders = [replace(mesh.order(), common_name=name, ip_addresses=(each,)) for name in subjects for each in addresses]
     for template in orders:

@@ -13,13 +13,14 @@ from msgspec.structs import replace
 
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate, load_certificate
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from tests.contract.consul.differences import LEAF_DIFFERENCES
 from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 
 ISSUERS = {
-    name: Issuer(mesh.root(name), private_key(name)) for name in ("ec-224", "ec-256", "ec-384", "ec-521", "rsa-2048")
+    name: LeafSigner(mesh.root(name), private_key(name))
+    for name in ("ec-224", "ec-256", "ec-384", "ec-521", "rsa-2048")
 }
 PUBLIC_KEY = keys.public_key_der(private_key(mesh.LEAF_KEY).public_key())
 YEAR_2100 = int(datetime(2100, 1, 1, tzinfo=UTC).timestamp())
@@ -40,7 +41,7 @@ templates = st.builds(
 @pytest.mark.parametrize("issuer", ISSUERS.values(), ids=list(ISSUERS))
 @settings(max_examples=25, deadline=None)
 @given(template=templates)
-def test_the_fast_path_equals_the_builder(issuer: Issuer, template: LeafTemplate):
+def test_the_fast_path_equals_the_builder(issuer: LeafSigner, template: LeafTemplate):
     assert issuer.sign(template) == issuer.sign_by_builder(template)
 
 
@@ -151,7 +152,10 @@ def test_a_leaf_differs_from_consuls_only_on_purpose():
         not_after=int(recorded.not_valid_after_utc.timestamp()),
     )
 
-    ours, theirs = parts(load_certificate(Issuer(RECORDED_ROOT, private_key("ec-256")).sign(template))), parts(recorded)
+    ours, theirs = (
+        parts(load_certificate(LeafSigner(RECORDED_ROOT, private_key("ec-256")).sign(template))),
+        parts(recorded),
+    )
 
     assert list(ours) == list(theirs)
     assert {name for name, part in ours.items() if part != theirs[name]} == set(LEAF_DIFFERENCES)

@@ -13,7 +13,7 @@ from caserver.server.api.documents.ca import SIGN_MAX, Document, Duration
 from caserver.server.operations.grants import Names
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored import model
-from caserver.server.state.views.grants import LeafGrant, check_ttl
+from caserver.server.state.views.leaf_contents import LeafGrant, check_ttl
 
 _Names = Annotated[
     tuple[str, ...],

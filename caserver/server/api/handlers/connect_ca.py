@@ -79,7 +79,7 @@ from caserver.server.state.machine.removals import ROOTS_LEVEL, named_roots
 from caserver.server.state.stored.commands import SetCSR
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, HOLDERS_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.grants import grants_version
+from caserver.server.state.views.leaf_contents import grants_version
 from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.lifecycle import renew_at, roots_index
 from caserver.server.state.views.links import early_end

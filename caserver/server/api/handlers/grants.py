@@ -24,7 +24,7 @@ from caserver.server.authority.grants.claims import omitted_names
 from caserver.server.operations.grants import ChangeGrant, Names, RenewLeaves
 from caserver.server.state.machine.claims import grants_of
 from caserver.server.state.stored.login import HOST_METHOD
-from caserver.server.state.views.grants import grant_for
+from caserver.server.state.views.leaf_contents import grant_for
 
 
 async def list_services(node: NodeView, call: Call) -> Reply:

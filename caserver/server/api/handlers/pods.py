@@ -23,7 +23,7 @@ from caserver.server.node.pod_chains import PodChains
 from caserver.server.operations.ca import IssuedLeaf, Terms
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Failure
-from caserver.server.state.views.grants import settings_of
+from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at
 

@@ -15,7 +15,7 @@ from caserver.server.api.documents.ca import UNMARSHAL
 from caserver.server.api.handlers.connect_ca import check_ca, report_header
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.grants import settings_of
+from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.reasons import Reason
 from caserver.server.state.views.reported import Reported
 

@@ -24,7 +24,7 @@ _PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)  # needs no decoding or cleanin
 _PATH_SAFE = "/$&+,:;=@~!*'()"
 
 
-class Endpoint(Struct, frozen=True):
+class PathRoutes(Struct, frozen=True):
     """One path and the routes of its methods, in the order of the Allow header."""
 
     path: str
@@ -36,17 +36,17 @@ class Endpoint(Struct, frozen=True):
         return ",".join(dict.fromkeys(("OPTIONS", *self.methods)))
 
 
-def _endpoints(*, subtrees: bool) -> dict[str, Endpoint]:
+def _endpoints(*, subtrees: bool) -> dict[str, PathRoutes]:
     paths = dict.fromkeys(route.path for route in ROUTES if bool(route.variable) is subtrees)
     methods = [(method, route) for route in ROUTES for method in (route.method, *route.aliases)]
-    return {path: Endpoint(path, {method: each for method, each in methods if each.path == path}) for path in paths}
+    return {path: PathRoutes(path, {method: each for method, each in methods if each.path == path}) for path in paths}
 
 
 EXACT = _endpoints(subtrees=False)
 SUBTREES = dict(sorted(_endpoints(subtrees=True).items(), key=lambda each: -len(each[0])))  # the longest match wins
 
 
-def find(request: Request) -> tuple[Endpoint, str] | Reply:
+def find(request: Request) -> tuple[PathRoutes, str] | Reply:
     """Return the endpoint and the decoded rest of the path, or the reply to a path without one."""
     path, query = request.path, request.query
     if endpoint := EXACT.get(path):
@@ -57,7 +57,7 @@ def find(request: Request) -> tuple[Endpoint, str] | Reply:
     return _find_unusual(request.method, path, query)
 
 
-def _find_unusual(method: str, path: str, query: str) -> tuple[Endpoint, str] | Reply:
+def _find_unusual(method: str, path: str, query: str) -> tuple[PathRoutes, str] | Reply:
     if not path.startswith("/"):
         path = _path_of_url(path)
     decoded = unquote_to_bytes(path).decode("utf-8", "surrogateescape")

@@ -19,7 +19,7 @@ from caserver.pki.spiffe_bundle import Contents, read_bundle
 from caserver.server.acl.auth_methods import is_safe_url
 from caserver.server.authority.download import NotVerified, download
 from caserver.server.authority.federation import offers
-from caserver.server.authority.federation.offers import Taken
+from caserver.server.authority.federation.offers import FetchResult
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner
 from caserver.server.state.stored.model import CAState
 
@@ -79,7 +79,7 @@ class Fetcher:
         self._download, self._clock, self._entropy = download, clock, entropy
         self._preferred = ""
 
-    async def fetch(self, partner: Partner, state: CAState) -> Taken:
+    async def fetch(self, partner: Partner, state: CAState) -> FetchResult:
         """Fetch the bundle of the partner; FetchFailed."""
         if partner.remote is None:
             (url,) = partner.endpoint.urls
@@ -93,7 +93,7 @@ class Fetcher:
                 self._preferred = ""
         return await _first_good(urls, ask)
 
-    async def _standard(self, partner: Partner, state: CAState, url: str) -> Taken:
+    async def _standard(self, partner: Partner, state: CAState, url: str) -> FetchResult:
         try:
             answer = await self._download(url, _context(partner, state))
         except NotVerified as exc:
@@ -108,9 +108,9 @@ class Fetcher:
                 f"its sequence number has fallen from {before} to {found.sequence}; if the partner has begun anew, "
                 "add it again with -replace"
             )
-        return Taken(stored(found), fault=found.fault and f"the answer {found.fault}")
+        return FetchResult(stored(found), fault=found.fault and f"the answer {found.fault}")
 
-    async def _offer(self, partner: Partner, asker: str, url: str) -> Taken:
+    async def _offer(self, partner: Partner, asker: str, url: str) -> FetchResult:
         nonce = self._entropy.bytes(16).hex()
         query = urlencode({"nonce": nonce, "partner": asker})
         answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
@@ -133,7 +133,7 @@ def _context(partner: Partner, state: CAState) -> ssl.SSLContext:
     return tls.endpoint_context([endpoint.ca_pem] if endpoint.ca_pem else roots, endpoint.spiffe_id)
 
 
-async def _explained(url: str, fetch: Callable[[str], Awaitable[Taken]]) -> Taken:
+async def _explained(url: str, fetch: Callable[[str], Awaitable[FetchResult]]) -> FetchResult:
     try:
         return await fetch(url)
     except (OSError, ValueError) as exc:
@@ -142,7 +142,7 @@ async def _explained(url: str, fetch: Callable[[str], Awaitable[Taken]]) -> Take
         raise FetchFailed(f"{address}: {printable(reason[:_ERROR_MAX])}") from None
 
 
-async def _first_good(urls: Sequence[str], fetch: Callable[[str], Awaitable[Taken]]) -> Taken:
+async def _first_good(urls: Sequence[str], fetch: Callable[[str], Awaitable[FetchResult]]) -> FetchResult:
     """Ask all servers at once, so that those that hang cost no time."""
     tasks = [asyncio.ensure_future(_explained(each, fetch)) for each in urls]
     try:

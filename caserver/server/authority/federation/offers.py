@@ -45,7 +45,7 @@ class SignedOffer(Struct, frozen=True, rename="pascal"):
     signers: CAList
 
 
-class Taken(Struct, frozen=True):
+class FetchResult(Struct, frozen=True):
     """The result of a fetch from a partner."""
 
     bundle: Bundle
@@ -98,7 +98,7 @@ def _stored(partner: Partner) -> _Stored:
     return _Stored(roots, keys, partner.remote.authorities if partner.remote else ())
 
 
-def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> Taken:
+def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> FetchResult:
     """Return the result of an answer; ValueError unless it is a good one of this partner, to this question."""
     before = partner.remote or Remote(())
     offer, authorities = _verified(answer, before, nonce)
@@ -126,7 +126,7 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
         lost_at=lost_at if lost else 0,
         confirmed=None if offer.stored is None else Confirmed(*astuple(offer.stored)),
     )
-    return Taken(bundle, remote, fault)
+    return FetchResult(bundle, remote, fault)
 
 
 def _lost(partner: Partner, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:

@@ -19,8 +19,8 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.grants_apply import other_owners, with_ended
 from caserver.server.state.stored.login import Claim, Host
 from caserver.server.state.stored.model import CAState, FreedName
-from caserver.server.state.views.grants import NameRules, omitted_claims
 from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.leaf_contents import NameRules, omitted_claims
 
 NAMES_MAX = 8  # of one owner; every handshake carries them
 _LISTED_MAX = 10  # names in a message

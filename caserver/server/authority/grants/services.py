@@ -21,8 +21,8 @@ from caserver.server.state.stored.commands import RenewService, SetServiceGrant
 from caserver.server.state.stored.model import CAState, ServiceGrant
 from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import remaining
-from caserver.server.state.views.grants import check_ttl, settings_of
 from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.leaf_contents import check_ttl, settings_of
 from caserver.server.state.views.pods import PodLeaves, PodWait
 from caserver.server.state.views.reissue import renew_window
 

@@ -23,7 +23,7 @@ from caserver.server.operations.jwts import JWTSigned, SignJWT
 from caserver.server.state.log import Log
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.jwt_issuer import TTL_MIN, SigningKey, key_purpose
-from caserver.server.state.views.grants import settings_of
+from caserver.server.state.views.leaf_contents import settings_of
 
 _BACKLOG_PART = 0.5  # a program that floods its agent with audiences must not stop the leaves of its host
 

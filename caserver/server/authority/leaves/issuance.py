@@ -52,7 +52,7 @@ from caserver.server.state.stored.commands import IssueHeldLeaves, IssueLeaves
 from caserver.server.state.stored.model import HOUR, CAState, Effective, LeafBatch
 from caserver.server.state.stored.results import Reason, Refused
 from caserver.server.state.views.denial import denial
-from caserver.server.state.views.grants import OUTDATED, LeafGrant, grant_for, revision_for, settings_of
+from caserver.server.state.views.leaf_contents import OUTDATED, LeafGrant, grant_for, revision_for, settings_of
 
 PIPELINE = 3  # batches in progress
 # A commit costs as much processor time as four leaves. So under load a batch waits for more of them, but only briefly.

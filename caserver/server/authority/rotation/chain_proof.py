@@ -23,7 +23,7 @@ from caserver.pki.dns_names import dns_names
 from caserver.pki.java_paths import java_warning
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
-from caserver.pki.proof import Cell, Endpoint, java_refusal, prove
+from caserver.pki.proof import Cell, Credentials, java_refusal, prove
 from caserver.pki.serials import serial_from
 from caserver.server.authority.ca_keys import Issuer
 from caserver.server.providers.ports import Provider, SigningOrder
@@ -57,9 +57,9 @@ class _Probe(Struct, frozen=True):
     leaf_pem: str
     key_pem: Secret
 
-    def with_chain(self, intermediates: Iterable[str]) -> Endpoint:
+    def with_chain(self, intermediates: Iterable[str]) -> Credentials:
         chain = "".join(f"{pem.rstrip()}\n" for pem in (self.leaf_pem, *intermediates))
-        return Endpoint(chain_pem=chain, key_pem=self.key_pem)
+        return Credentials(chain_pem=chain, key_pem=self.key_pem)
 
 
 class _Handshakes(Struct, frozen=True):
@@ -70,7 +70,7 @@ class _Handshakes(Struct, frozen=True):
     listed: Sequence[str]
     new_root: str
     active_root: str | None
-    old: Endpoint | None  # None without cross-signing: old bundles are not tested then
+    old: Credentials | None  # None without cross-signing: old bundles are not tested then
     earlier: Sequence[CARoot]  # rotated-out roots that old leaves still verify with
     openssl_only: bool  # Go rejects the present leaves, so the mesh has no such verifier
 

@@ -34,7 +34,7 @@ from caserver.server.state.settings.comparison import changes
 from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, CAState, Index
-from caserver.server.state.views.grants import NameRules
+from caserver.server.state.views.leaf_contents import NameRules
 from caserver.server.state.views.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, offered

@@ -13,8 +13,8 @@ from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.views.evidence import Evidence
-from caserver.server.state.views.grants import settings_of
 from caserver.server.state.views.holders import Census
+from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.partner_views import (
     CONFIRMED_WITHIN,
     POLLED_WITHIN,

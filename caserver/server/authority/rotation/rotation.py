@@ -163,7 +163,9 @@ class Rotation:
         change, active = self._log.state.change, self._log.state.active_root
         if change is None:
             return
-        await self._reach.give_way_for(change.configuration.provider, *([active.provider] if active else []))
+        await self._reach.transfer_leadership_if_devices_fail(
+            change.configuration.provider, *([active.provider] if active else [])
+        )
         _log.info("completing the CA change of a former leader", request_id=change.request_id)
         try:
             await self._complete(change)

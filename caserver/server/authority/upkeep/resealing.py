@@ -73,7 +73,7 @@ class Resealing:
 
 
 def purpose_of(name: str) -> str:
-    """Return the associated data of a sealed value by its name in ``state.sealing``."""
+    """Return the associated data of a sealed value by its name in ``state.machine.sealing``."""
     kind, _, rest = name.partition("/")
     match kind:
         case "hmac":

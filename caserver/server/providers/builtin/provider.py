@@ -21,7 +21,7 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name
 from caserver.pki.given_chain import GivenChain
 from caserver.pki.keys import key_info, load_private_key, pkcs8_pem, public_key_der
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.operator_root import operator_chain, operator_root_faults
 from caserver.pki.serials import serial_from
 from caserver.server.providers.local_key import LocalKey
@@ -61,7 +61,7 @@ class BuiltinProvider:
         self._entropy = entropy
         self._workers = workers
         self._root = root
-        self._issuer: Issuer | None = None
+        self._issuer: LeafSigner | None = None
         self._operator_key: OpenKey | None = None  # that of the configuration, once it is open
 
     async def inspect(self) -> Inspection:
@@ -106,7 +106,7 @@ class BuiltinProvider:
         """Sign leaves with the serial numbers of their orders."""
         root = self._require_root()
         if self._issuer is None:
-            self._issuer = Issuer(root.pem, root.signer.key)
+            self._issuer = LeafSigner(root.pem, root.signer.key)
         try:
             return await root.signer.use(partial(_sign_all, self._issuer, orders))
         except ProviderUnavailable as exc:
@@ -190,11 +190,11 @@ class BuiltinProvider:
         return Root(await signer.use(make), signer)
 
 
-def _sign_all(issuer: Issuer, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:
+def _sign_all(issuer: LeafSigner, orders: Sequence[SigningOrder]) -> list[SignedLeaf | CaserverError]:
     return [_sign_leaf(issuer, order) for order in orders]
 
 
-def _sign_leaf(issuer: Issuer, order: SigningOrder) -> SignedLeaf | CaserverError:
+def _sign_leaf(issuer: LeafSigner, order: SigningOrder) -> SignedLeaf | CaserverError:
     if not order.serial:
         return ProviderRefused("the order has no serial number, which the built-in provider needs")
     try:

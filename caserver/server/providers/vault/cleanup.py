@@ -9,7 +9,7 @@ import structlog
 from caserver.server.providers.ports import Backend
 from caserver.server.providers.vault import permissions
 from caserver.server.providers.vault.naming import engine_description, epoch_name
-from caserver.server.providers.vault.pki_engine import Issuer, PKIEngine, Presence, intermediate_engine
+from caserver.server.providers.vault.pki_engine import PKIEngine, Presence, VaultIssuer, intermediate_engine
 from caserver.server.providers.vault.session import VaultSession
 from caserver.server.providers.vault.settings import VaultConfiguration
 
@@ -50,14 +50,14 @@ async def remove(
         _log.info("unmounted the intermediate PKI engine of this cluster", path=engine.path)
 
 
-def _active_in(engine: PKIEngine, issuers: Sequence[Issuer], keep: Backend | None) -> Backend:
+def _active_in(engine: PKIEngine, issuers: Sequence[VaultIssuer], keep: Backend | None) -> Backend:
     """Return ``keep`` if its issuer is in this engine. The same path can belong to another server."""
     if keep is None or (keep.get("namespace"), keep.get("path")) != (engine.namespace, engine.path):
         return {}
     return keep if keep.get("issuer") in {each.id for each in issuers} else {}
 
 
-async def _replace_default(engine: PKIEngine, obsolete: Sequence[Issuer], active: Backend) -> None:
+async def _replace_default(engine: PKIEngine, obsolete: Sequence[VaultIssuer], active: Backend) -> None:
     """Make the active issuer the default if an obsolete one is."""
     if not active or not obsolete:
         return

@@ -23,7 +23,7 @@ from caserver.common.environment import Clock
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer, is_redirect, parse_answer
-from caserver.server.providers.vault.endpoint import Endpoint
+from caserver.server.providers.vault.endpoint import VaultServer
 from caserver.server.providers.vault.tls_files import Certificates, read_certificates, tls_context
 
 CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
@@ -60,7 +60,9 @@ class _Adapter(requests.adapters.HTTPAdapter):
 class Connection:
     """Pool of connections with one set of certificates."""
 
-    def __init__(self, endpoint: Endpoint, certificates: Certificates | None, *, clock: Clock, pool_size: int) -> None:
+    def __init__(
+        self, endpoint: VaultServer, certificates: Certificates | None, *, clock: Clock, pool_size: int
+    ) -> None:
         self._endpoint = endpoint
         self._certificates = certificates
         self._clock = clock
@@ -83,7 +85,7 @@ class Connection:
         )
 
     @classmethod
-    def open(cls, endpoint: Endpoint, *, clock: Clock, pool_size: int) -> Connection:
+    def open(cls, endpoint: VaultServer, *, clock: Clock, pool_size: int) -> Connection:
         """Read the certificate files and prepare the pool; InvalidConfig if a file is not usable."""
         if endpoint.tls_skip_verify and endpoint.is_https:
             _log.warning("TLSSkipVerify is set, so any server can pretend to be Vault", address=endpoint.address)

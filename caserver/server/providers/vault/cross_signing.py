@@ -19,7 +19,7 @@ from caserver.pki.certificates import (
     public_key_der,
     uri_sans,
 )
-from caserver.server.providers.vault.pki_engine import Issuer, PKIEngine
+from caserver.server.providers.vault.pki_engine import PKIEngine, VaultIssuer
 
 # Parts of a subject by their names in Vault's API. Vault writes them in its own order.
 _SUBJECT = {
@@ -33,7 +33,7 @@ _SUBJECT = {
 }
 
 
-async def make_root_csr(engine: PKIEngine, issuer: Issuer, root_pem: str) -> str | None:
+async def make_root_csr(engine: PKIEngine, issuer: VaultIssuer, root_pem: str) -> str | None:
     """Create a CSR with the key and names of a root; None if the engine does not have the key."""
     if not issuer.key_id:
         return None

@@ -34,7 +34,7 @@ class Login(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
+class VaultServer:
     """Address, credentials and TLS settings of a server. Equal endpoints share one session."""
 
     address: str  # without credentials, so it is safe to log
@@ -56,14 +56,14 @@ class Endpoint:
         return self.address.startswith("https://")
 
 
-def resolve(wanted: VaultConfiguration, local: VaultLocal) -> Endpoint:
+def resolve(wanted: VaultConfiguration, local: VaultLocal) -> VaultServer:
     """Combine the configuration with the settings of this server; InvalidConfig with every missing or invalid setting."""
     faults: list[Fault] = []
     files = _Files(local.file_dir, faults)
     own = local if wanted.address is None else VaultLocal()  # local settings apply only to the local address
     has_client_cert = wanted.cert_file is not None or wanted.key_file is not None
     has_ca = wanted.ca_cert or wanted.ca_file or wanted.ca_path
-    endpoint = Endpoint(
+    endpoint = VaultServer(
         address=_address(wanted, local, faults),
         namespace=wanted.namespace or own.namespace,
         token=_token(wanted, local, faults),

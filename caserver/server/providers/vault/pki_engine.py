@@ -78,7 +78,7 @@ class Mount(Struct, frozen=True):
                 assert_never(self.presence)
 
 
-class Issuer(Struct, frozen=True):
+class VaultIssuer(Struct, frozen=True):
     """An issuer of the engine; ``key_id`` is empty if the engine does not have its key."""
 
     id: str
@@ -144,11 +144,12 @@ class PKIEngine:
         """Return the default issuer and the certificates above it that the engine has (PEM)."""
         return (await self._do("get", f"{self.path}/ca_chain")).text
 
-    async def issuers(self) -> tuple[Issuer, ...]:
+    async def issuers(self) -> tuple[VaultIssuer, ...]:
         """Return all issuers."""
         listed = await self._list("issuers")
         return tuple(
-            Issuer(each, str(info.get("key_id") or ""), str(info.get("issuer_name"))) for each, info in listed.items()
+            VaultIssuer(each, str(info.get("key_id") or ""), str(info.get("issuer_name")))
+            for each, info in listed.items()
         )
 
     async def issuer_pem(self, issuer_id: str) -> str | None:
@@ -160,7 +161,7 @@ class PKIEngine:
         self._require(answer, "get", path)
         return _pem(answer, "certificate")
 
-    async def issuer_of(self, certificate_pem: str) -> Issuer | None:
+    async def issuer_of(self, certificate_pem: str) -> VaultIssuer | None:
         """Find the issuer with this certificate."""
         for issuer in await self.issuers():
             found = await self.issuer_pem(issuer.id)

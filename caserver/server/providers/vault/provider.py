@@ -38,10 +38,10 @@ from caserver.server.providers.vault import naming, permissions
 from caserver.server.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.server.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
 from caserver.server.providers.vault.pki_engine import (
-    Issuer,
     Mount,
     PKIEngine,
     Presence,
+    VaultIssuer,
     intermediate_engine,
     is_outside_role,
     root_engine,
@@ -330,8 +330,8 @@ class VaultProvider:
         return pem
 
     async def _find_or_create_intermediate(
-        self, survey: _Survey, root_pem: str, root: Issuer, *, now: datetime, epoch: int
-    ) -> tuple[str, Issuer]:
+        self, survey: _Survey, root_pem: str, root: VaultIssuer, *, now: datetime, epoch: int
+    ) -> tuple[str, VaultIssuer]:
         """Return the certificate and the issuer of the intermediate for ``epoch``."""
         engine, name = self._intermediate_engine, naming.epoch_name(self._cluster_id, epoch)
         if survey.intermediate.presence is Presence.FREE:
@@ -367,7 +367,7 @@ class VaultProvider:
             key_bits=effective.private_key_bits,
         )
 
-    async def _find_intermediate(self, key_id: str, root_pem: str, now: datetime) -> tuple[str, Issuer] | None:
+    async def _find_intermediate(self, key_id: str, root_pem: str, now: datetime) -> tuple[str, VaultIssuer] | None:
         """Find a usable intermediate of an earlier attempt."""
         root = load_certificate(root_pem)
         leaf_expiry = now.timestamp() + self._configuration.effective.leaf_ttl

@@ -22,7 +22,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer, is_redirect
 from caserver.server.providers.vault.connection import Connection
-from caserver.server.providers.vault.endpoint import Endpoint, Login, resolve
+from caserver.server.providers.vault.endpoint import Login, VaultServer, resolve
 from caserver.server.providers.vault.lockout import Attempt, Lockout
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.server.providers.vault.tls_files import read_text
@@ -51,7 +51,7 @@ class Sessions:
         self._local = local
         self._new = partial(VaultSession, clock=clock, workers=workers, pool_size=pool_size)
         self._lockouts: defaultdict[str, Lockout] = defaultdict(partial(Lockout, clock))  # by address
-        self._open: WeakValueDictionary[Endpoint, VaultSession] = WeakValueDictionary()
+        self._open: WeakValueDictionary[VaultServer, VaultSession] = WeakValueDictionary()
 
     def get(self, vault: VaultConfiguration) -> VaultSession:
         """Return the session for these settings; InvalidConfig if they are not usable on this server."""
@@ -77,7 +77,9 @@ class Lease(Struct, frozen=True):
 class VaultSession:
     """Requests to one server with one token."""
 
-    def __init__(self, endpoint: Endpoint, lockout: Lockout, *, clock: Clock, workers: Workers, pool_size: int) -> None:
+    def __init__(
+        self, endpoint: VaultServer, lockout: Lockout, *, clock: Clock, workers: Workers, pool_size: int
+    ) -> None:
         self.endpoint = endpoint
         self.lease: Lease | None = None  # None: not known yet, or the token never expires
         self._clock = clock

@@ -12,7 +12,7 @@ from caserver.common.text import text_files
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.tls import backend_context
-from caserver.server.providers.vault.endpoint import Endpoint
+from caserver.server.providers.vault.endpoint import VaultServer
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class Certificates:
     key: Secret | None = None
 
 
-def read_certificates(endpoint: Endpoint) -> Certificates:
+def read_certificates(endpoint: VaultServer) -> Certificates:
     """Read the files of the endpoint; InvalidConfig names a file that is not readable."""
     ca_file, ca_path, cert_file, key_file = endpoint.ca_file, endpoint.ca_path, endpoint.cert_file, endpoint.key_file
     with _setting("CAFile"):

@@ -1,7 +1,7 @@
 """The memory of roots that an operator or a provider gave, with every chain below them. Pure functions for ``apply``.
 
 It only grows, and outlasts the root's time in the trust bundle. So a restore unites both memories, and the leader knows
-when a withdrawn external root may return. It is stored from cluster level 3 on. ``state.held_keys`` reads the certificates.
+when a withdrawn external root may return. It is stored from cluster level 3 on. ``state.views.held_keys`` reads the certificates.
 """
 
 from __future__ import annotations

@@ -158,7 +158,7 @@ class HeldBatch(LeafBatch, frozen=True, array_like=True, gc=False):
 
 
 class LeafRecord(Value, frozen=True):
-    """One recorded leaf, as ``state.ledger.leaves`` returns it."""
+    """One recorded leaf, as ``state.machine.ledger.leaves`` returns it."""
 
     service: str
     serial: int | None
@@ -243,7 +243,7 @@ class BarredRoot(Value, frozen=True):
 
 
 class GivenRoot(Value, frozen=True):
-    """The history of a root that was not generated here; ``state.given_roots`` has the rules."""
+    """The history of a root that was not generated here; ``state.machine.given_roots`` has the rules."""
 
     id: RootID
     pem: str
@@ -256,7 +256,7 @@ class GivenRoot(Value, frozen=True):
 
 
 class Removals(Value, frozen=True):
-    """Objects that must not return; ``state.removals`` has the rules and limits."""
+    """Objects that must not return; ``state.machine.removals`` has the rules and limits."""
 
     roots: tuple[BarredRoot, ...] = ()  # that have left the trust bundle
     hosts: Map[str, int] = Map()  # ID of a deleted host -> instant of its creation
@@ -322,7 +322,7 @@ class FreedName(Value, frozen=True, array_like=True):
 
 
 class Grants(Value, frozen=True):
-    """What operators have decided for single services; ``state.grants`` applies it."""
+    """What operators have decided for single services; ``state.views.leaf_contents`` applies it."""
 
     services: Map[str, ServiceGrant] = Map()
     renewals: Map[str, int] = Map()  # service -> index at which its holders were last told to take new keys

@@ -1,6 +1,6 @@
 """The base class of everything that is replicated or stored.
 
-Each shape is declared once, as a frozen ``msgspec.Struct``. ``state.codec`` derives its bytes and their validation.
+Each shape is declared once, as a frozen ``msgspec.Struct``. ``state.machine.codec`` derives its bytes and their validation.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ class KeyVerdict(Struct, frozen=True):
     """One key and its uses."""
 
     key_id: str
-    seals: tuple[str, ...]  # names as in ``state.sealing``
+    seals: tuple[str, ...]  # names as in ``state.machine.sealing``
     needed: tuple[str, ...]  # reasons why it must stay; empty: it can be removed
 
 

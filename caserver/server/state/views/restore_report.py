@@ -18,8 +18,8 @@ from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.grants import omitted_claims
 from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.leaf_contents import omitted_claims
 
 Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]

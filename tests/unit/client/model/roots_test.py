@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.client import ClientError
-from caserver.client.model.answer import DEV, Root, Shown
+from caserver.client.model.answer import DEV, Root, RootsAnswer
 from caserver.client.model.clocks import Now
 from caserver.client.model.roots import REMOVED_MAX, STEP, Barred, KnownCA, Listed, Removed, ca_of, followed
 from caserver.client.model.stored import from_trust, to_trust
@@ -20,11 +20,11 @@ LATE = 2.0**40  # a time after the creation of all roots
 FIRST = 3  # index of the first root of a CA
 
 
-def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str = "", withdrawn=None) -> Shown:
+def shown(names: str, index: int = FIRST, *, domain: str = "ours", origin: str = "", withdrawn=None) -> RootsAnswer:
     roots = tuple(Root(each, PEMS[each], None, "", each == names[-1], FIRST, index) for each in names)
     if withdrawn is not None:
         withdrawn = tuple(fingerprint(each.der)[:8] for each in shown(withdrawn).roots)
-    return Shown(domain, roots, index, origin, withdrawn, time=LATE)
+    return RootsAnswer(domain, roots, index, origin, withdrawn, time=LATE)
 
 
 def restored(names, *, new="", withdrawn=""):
@@ -43,7 +43,7 @@ def taken(ca, answer, wanted=""):
     return followed(ca_of(answer, ca, wanted), answer, Now(0.0, LATE), is_late=False)
 
 
-def after(*answers: Shown, restarts=False) -> str:
+def after(*answers: RootsAnswer, restarts=False) -> str:
     """Return the roots that a client takes from these answers."""
     ca = None
     for each in answers:
@@ -124,12 +124,12 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("answers", "roots"), TAKEN.values(), ids=TAKEN.keys())
-def test_a_client_follows_its_ca(answers: list[Shown], roots: str) -> None:
+def test_a_client_follows_its_ca(answers: list[RootsAnswer], roots: str) -> None:
     assert after(*answers) == after(*answers, restarts=True) == roots
 
 
 @pytest.mark.parametrize(("answers", "reason"), REFUSED.values(), ids=REFUSED.keys())
-def test_a_client_refuses_other_roots(answers: list[Shown], reason: str) -> None:
+def test_a_client_refuses_other_roots(answers: list[RootsAnswer], reason: str) -> None:
     after(*answers[:-1])
     for restarts in (False, True):
         with pytest.raises(ClientError, match=reason):

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.leaf import read_leaf
-from caserver.client.model.answer import Root, Shown
+from caserver.client.model.answer import Root, RootsAnswer
 from caserver.client.model.chains import LEAD
 from caserver.client.model.clocks import Now
 from caserver.client.model.step import Failed, Signed, begin, root_problem, step, time_problem
@@ -58,7 +58,7 @@ class Client:
             Root("", each, self.links, describe(each).signing_key_id, each == self.roots[-1]) for each in self.roots
         )
         time = NOW.timestamp() + self.elapsed + self.follower
-        return self.take(Shown(TRUST_DOMAIN, roots, self.index, "ours", (), 0, time, window=600))
+        return self.take(RootsAnswer(TRUST_DOMAIN, roots, self.index, "ours", (), 0, time, window=600))
 
     def issue(self, service="web", seconds=72 * HOUR):
         wanted = order(service, start=NOW + timedelta(seconds=self.elapsed + self.leader))

@@ -9,7 +9,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from caserver.pki import tls
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import public_key_der
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.server.internode.identity import NodeIdentity, certified_name, node_uri
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.builders.mesh import root
@@ -128,7 +128,7 @@ def test_repr_shows_no_key() -> None:
 )
 def test_a_name_has_exactly_one_spelling(uri: str, name: str | None) -> None:
     key = private_key("ec-256")
-    leaf = Issuer(root("ec-256", start=datetime(2026, 1, 1, tzinfo=UTC)), key).sign(
+    leaf = LeafSigner(root("ec-256", start=datetime(2026, 1, 1, tzinfo=UTC)), key).sign(
         LeafTemplate(uri, public_key_der(key.public_key()), 1, 0, 60)
     )
     connection = SimpleNamespace(getpeercert=lambda **_: ssl.PEM_cert_to_DER_cert(leaf))

@@ -14,7 +14,7 @@ from caserver.errors import InvalidRequest, NotInitialized, PermissionDenied, Ra
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.state.stored.model import CAState, Index
-from caserver.server.state.views.grants import OUTDATED
+from caserver.server.state.views.leaf_contents import OUTDATED
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.rigs.leaf_rig import CALLER, CLUSTER, LIFE, Rig, running
 

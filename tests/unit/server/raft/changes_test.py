@@ -72,7 +72,7 @@ def appended(lab, change, *, at="A"):
     return outcomes
 
 
-# -- why the entries are not those of pysyncobj
+# -- adding
 
 
 def test_a_single_server_grows_to_three_and_the_others_go_on_without_it():

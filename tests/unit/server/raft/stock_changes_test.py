@@ -29,6 +29,3 @@ def test_stock_adds_a_server_that_it_has_never_heard_and_loses_its_majority():
         stock.heartbeat("A")
 
     assert ({each.id for each in stock["A"].otherNodes}, outcomes) == ({"B"}, [])
-
-
-# -- adding

@@ -17,7 +17,7 @@ from caserver.server.operations.ca import SignLeaves, Terms
 from caserver.server.operations.grants import Names
 from caserver.server.state.stored.commands import IssueLeaves
 from caserver.server.state.stored.model import Ledger
-from caserver.server.state.views.grants import OUTDATED
+from caserver.server.state.views.leaf_contents import OUTDATED
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.revoking import read
 from tests.contract.server.api.handlers.grants_test import (

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from caserver.server.api.routes.table import ROUTES
-from caserver.server.api.serving.routing import EXACT, SUBTREES, Endpoint
+from caserver.server.api.serving.routing import EXACT, SUBTREES, PathRoutes
 from caserver.server.api.serving.server import ApiServer, Listener
 from caserver.server.node.archive import read_meta
 from tests.contract.consul.differences import NO_ROUTE
@@ -48,7 +48,7 @@ async def server() -> AsyncIterator[World]:
 
 
 @pytest.mark.parametrize("endpoint", [*EXACT.values(), *SUBTREES.values()], ids=lambda endpoint: endpoint.path)
-async def test_unsupported_methods_are_refused(server: World, endpoint: Endpoint) -> None:
+async def test_unsupported_methods_are_refused(server: World, endpoint: PathRoutes) -> None:
     allow = ",".join(("OPTIONS", *(each for each in endpoint.methods if each != "OPTIONS")))
     path = endpoint.path + ("x" if endpoint in SUBTREES.values() else "")
     if path != "/v1/status/ready":
@@ -111,7 +111,7 @@ async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None
     [each for each in SUBTREES.values() if each.path.rstrip("/") not in EXACT],
     ids=lambda endpoint: endpoint.path,
 )
-async def test_a_subtree_without_its_slash_is_redirected(server: World, endpoint: Endpoint) -> None:
+async def test_a_subtree_without_its_slash_is_redirected(server: World, endpoint: PathRoutes) -> None:
     moved = await server.fetch("GET", endpoint.path.rstrip("/") + "?a=b")
 
     location = "ui/" if endpoint.path == "/ui/" else endpoint.path  # the page also works below the path of a proxy

@@ -14,7 +14,7 @@ from caserver.common.environment import SystemClock, ThreadWorkers
 from caserver.common.text.fields import Secret
 from caserver.errors import ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer
-from caserver.server.providers.vault.endpoint import Endpoint
+from caserver.server.providers.vault.endpoint import VaultServer
 from caserver.server.providers.vault.lockout import Lockout
 from caserver.server.providers.vault.session import VaultSession
 from tests.testkit.doubles.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
@@ -42,7 +42,7 @@ def session(workers: ThreadWorkers) -> Callable[..., VaultSession]:
     """Return a function that opens sessions with the same threads."""
 
     def session(address: str, *, pool_size: int = 1, **options: object) -> VaultSession:
-        endpoint = Endpoint(address, token=Secret("s.sesame"), **options)  # type: ignore[arg-type]  # options of each test
+        endpoint = VaultServer(address, token=Secret("s.sesame"), **options)  # type: ignore[arg-type]  # options of each test
         return VaultSession(endpoint, Lockout(SystemClock()), clock=SystemClock(), workers=workers, pool_size=pool_size)
 
     return session

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from caserver.common.environment import Clock, SystemClock, ThreadWorkers
 from caserver.common.text.fields import Secret
 from caserver.errors import ProviderRefused, ProviderUnavailable
-from caserver.server.providers.vault.endpoint import Endpoint, Login
+from caserver.server.providers.vault.endpoint import Login, VaultServer
 from caserver.server.providers.vault.lockout import Lockout
 from caserver.server.providers.vault.session import LOGIN_PAUSE, VaultSession
 from tests.testkit.keys import private_key
@@ -36,7 +36,9 @@ SESAME = "s.sesame"
 
 
 @asynccontextmanager
-async def session(endpoint: Endpoint, *, threads: int = 2, clock: Clock | None = None) -> AsyncIterator[VaultSession]:
+async def session(
+    endpoint: VaultServer, *, threads: int = 2, clock: Clock | None = None
+) -> AsyncIterator[VaultSession]:
     workers, clock = ThreadWorkers(threads), clock or SystemClock()
     try:
         yield VaultSession(endpoint, Lockout(clock), clock=clock, workers=workers, pool_size=threads)
@@ -87,7 +89,7 @@ def json_reply(status: str, body: str) -> bytes:
     return http(status, body, "Content-Type: application/json")
 
 
-async def failure(endpoint: Endpoint, *, deadline: float = 10.0) -> str:
+async def failure(endpoint: VaultServer, *, deadline: float = 10.0) -> str:
     async with session(endpoint) as opened:
         with pytest.raises(ProviderUnavailable) as caught:
             await opened.call("get", "sys/mounts/x", deadline=deadline)
@@ -98,7 +100,7 @@ async def failure(endpoint: Endpoint, *, deadline: float = 10.0) -> str:
 
 
 async def test_an_answer_contains_data_and_hides_it_in_repr(openbao: Server) -> None:
-    async with session(Endpoint(openbao.address, token=Secret(openbao.token))) as opened:
+    async with session(VaultServer(openbao.address, token=Secret(openbao.token))) as opened:
         answer = await opened.call("get", "auth/token/lookup-self")
         assert answer.ok
         assert answer.data["id"] == openbao.token
@@ -106,12 +108,12 @@ async def test_an_answer_contains_data_and_hides_it_in_repr(openbao: Server) -> 
 
 
 async def test_a_refusal_is_an_answer_with_the_words_of_the_server(openbao: Server) -> None:
-    async with session(Endpoint(openbao.address, token=Secret(openbao.token))) as opened:
+    async with session(VaultServer(openbao.address, token=Secret(openbao.token))) as opened:
         answer = await opened.call("get", f"sys/mounts/{unique('nothing')}")
         assert (answer.ok, answer.says("no secret engine mount at")) == (False, True)
         answer = await opened.call("get", "sys/mounts", namespace="nowhere")
         assert answer.says("namespace not found")
-    async with session(Endpoint(openbao.address, token=Secret(SESAME))) as opened:
+    async with session(VaultServer(openbao.address, token=Secret(SESAME))) as opened:
         assert (await opened.call("get", "sys/mounts")).denied
 
 
@@ -119,31 +121,31 @@ async def test_each_request_uses_its_namespace(openbao: Server) -> None:
     name = unique("team")
     openbao.ask("POST", f"sys/namespaces/{name}", {})
     openbao.mount("only-here", namespace=name)
-    async with session(Endpoint(openbao.address, token=Secret(openbao.token))) as opened:
+    async with session(VaultServer(openbao.address, token=Secret(openbao.token))) as opened:
         calls = [opened.call("get", "sys/mounts/only-here", namespace=where) for where in ("", name) * 10]
         assert [answer.ok for answer in await asyncio.gather(*calls)] == [False, True] * 10
 
 
 async def test_a_refused_connection() -> None:
     (port,) = free_ports(1)
-    error = await failure(Endpoint(f"http://{LOOPBACK}:{port}", token=Secret(SESAME)))
+    error = await failure(VaultServer(f"http://{LOOPBACK}:{port}", token=Secret(SESAME)))
     assert error.endswith("cannot be reached: Connection refused")
 
 
 async def test_an_unknown_host_name() -> None:
-    error = await failure(Endpoint("http://vault.invalid:8200", token=Secret(SESAME)))
+    error = await failure(VaultServer("http://vault.invalid:8200", token=Secret(SESAME)))
     assert "does not resolve" in error
 
 
 async def test_a_silent_server_takes_only_the_deadline() -> None:
     with FixedServer(None) as silent:
-        error = await failure(Endpoint(silent.address, token=Secret(SESAME)), deadline=0.2)
+        error = await failure(VaultServer(silent.address, token=Secret(SESAME)), deadline=0.2)
         assert "did not answer within 0.2 s" in error
 
 
 async def test_the_deadline_includes_the_wait_for_a_thread() -> None:
     with FixedServer(None) as silent:
-        async with session(Endpoint(silent.address, token=Secret(SESAME)), threads=1) as opened:
+        async with session(VaultServer(silent.address, token=Secret(SESAME)), threads=1) as opened:
             calls = [opened.call("get", "x", deadline=0.3) for _ in range(5)]
             results = await asyncio.gather(*calls, return_exceptions=True)
         assert all(isinstance(result, ProviderUnavailable) for result in results)
@@ -154,7 +156,7 @@ async def test_redirects_are_not_followed(status: str) -> None:
     with FixedServer(http("200 OK")) as elsewhere:
         location = f"Location: {elsewhere.address}/v1/sys/mounts/x"
         with FixedServer(http(status, "", location)) as first:
-            error = await failure(Endpoint(first.address, token=Secret(SESAME)))
+            error = await failure(VaultServer(first.address, token=Secret(SESAME)))
         assert "which is not followed" in error
         assert elsewhere.seen == b""
 
@@ -174,19 +176,19 @@ async def test_redirects_are_not_followed(status: str) -> None:
 )
 async def test_errors_never_contain_the_token(reply: bytes) -> None:
     with FixedServer(reply) as server:
-        await failure(Endpoint(server.address, token=Secret(SESAME)))
+        await failure(VaultServer(server.address, token=Secret(SESAME)))
 
 
 async def test_refusals_never_contain_the_token() -> None:
     with FixedServer(json_reply("400 Bad", '{"errors": ["s.sesame"]}')) as server:
-        async with session(Endpoint(server.address, token=Secret(SESAME))) as opened:
+        async with session(VaultServer(server.address, token=Secret(SESAME))) as opened:
             answer = await opened.call("get", "x")
     assert answer.status == 400
     assert SESAME not in repr(answer) + answer.reason
 
 
 async def test_tls_to_a_plain_port(openbao: Server) -> None:
-    error = await failure(Endpoint(openbao.address.replace("http:", "https:"), token=Secret(SESAME)))
+    error = await failure(VaultServer(openbao.address.replace("http:", "https:"), token=Secret(SESAME)))
     assert "failed in the TLS handshake" in error
 
 
@@ -195,7 +197,7 @@ async def test_the_environment_is_ignored(openbao: Server, monkeypatch: pytest.M
         monkeypatch.setenv(name, "http://127.0.0.1:9")
     monkeypatch.setenv("VAULT_TOKEN", "s.environment")
     monkeypatch.setenv("VAULT_NAMESPACE", "environment")
-    async with session(Endpoint(openbao.address, token=Secret(openbao.token))) as opened:
+    async with session(VaultServer(openbao.address, token=Secret(openbao.token))) as opened:
         assert (await opened.call("get", "auth/token/lookup-self")).data["id"] == openbao.token
 
 
@@ -213,7 +215,7 @@ def approle(server: Server, **options: object) -> tuple[Login, str]:
 @both_programs
 async def test_a_login_returns_a_token_and_its_lease(vault_server: Server) -> None:
     login, _ = approle(vault_server)
-    async with session(Endpoint(vault_server.address, login=login)) as opened:
+    async with session(VaultServer(vault_server.address, login=login)) as opened:
         assert (await opened.look_up_token()).ok
         assert opened.lease is not None
         assert (opened.lease.renewable, 3500 < opened.lease.ttl <= 3600) == (True, True)
@@ -223,7 +225,7 @@ async def test_a_login_returns_a_token_and_its_lease(vault_server: Server) -> No
 async def test_a_revoked_token_is_replaced_by_one_login(vault_server: Server) -> None:
     login, _ = approle(vault_server)
     clock = SteppedClock()
-    async with session(Endpoint(vault_server.address, login=login), clock=clock) as opened:
+    async with session(VaultServer(vault_server.address, login=login), clock=clock) as opened:
         first = (await opened.call("get", "auth/token/lookup-self")).data["id"]
         clock.step(timedelta(seconds=LOGIN_PAUSE))
         vault_server.ask("POST", "auth/token/revoke", {"token": first})
@@ -235,7 +237,7 @@ async def test_a_revoked_token_is_replaced_by_one_login(vault_server: Server) ->
 async def test_a_missing_permission_does_not_cause_repeated_logins(openbao: Server) -> None:
     login, path = approle(openbao)
     openbao.ask("POST", path, {"secret_id_num_uses": 0, "token_num_uses": 0})
-    async with session(Endpoint(openbao.address, login=login)) as opened:
+    async with session(VaultServer(openbao.address, login=login)) as opened:
         tokens = set()
         for _ in range(5):
             assert (await opened.call("get", "sys/mounts")).denied
@@ -247,7 +249,7 @@ async def test_a_missing_permission_does_not_cause_repeated_logins(openbao: Serv
 async def test_a_refused_login_names_the_path_and_no_secret(vault_server: Server) -> None:
     login, _ = approle(vault_server)
     wrong = Login(login.type, login.mount_path, (login.params[0], ("secret_id", Secret(SESAME))))
-    async with session(Endpoint(vault_server.address, login=wrong)) as opened:
+    async with session(VaultServer(vault_server.address, login=wrong)) as opened:
         with pytest.raises(ProviderRefused) as caught:
             await opened.look_up_token()
     assert f"auth/{login.mount_path}" in caught.value.detail
@@ -257,7 +259,7 @@ async def test_a_refused_login_names_the_path_and_no_secret(vault_server: Server
 async def test_a_server_that_fails_has_not_refused_the_login() -> None:
     login = Login("approle", "approle", (("role_id", Secret("ca")), ("secret_id", Secret(SESAME))))
     with FixedServer(json_reply("503 Unavailable", '{"errors": ["Vault is sealed"]}')) as server:
-        assert (await failure(Endpoint(server.address, login=login))).endswith("is sealed")
+        assert (await failure(VaultServer(server.address, login=login))).endswith("is sealed")
 
 
 @both_programs
@@ -266,7 +268,7 @@ async def test_a_userpass_login(vault_server: Server) -> None:
     vault_server.ask("POST", f"sys/auth/{mount}", {"type": "userpass"})
     vault_server.ask("POST", f"auth/{mount}/users/ca", {"password": SESAME, "token_policies": ["default"]})
     login = Login("userpass", mount, (("password", Secret(SESAME)), ("username", Secret("ca"))))
-    async with session(Endpoint(vault_server.address, login=login)) as opened:
+    async with session(VaultServer(vault_server.address, login=login)) as opened:
         assert (await opened.look_up_token()).ok
 
 
@@ -297,7 +299,7 @@ async def test_a_jwt_file_is_read_for_each_login(vault_server: Server, tmp_path:
     file.write_text("no token yet")
     login = Login("jwt", mount, (("role", Secret("ca")),), (("jwt", file),))
     clock = SteppedClock()
-    async with session(Endpoint(vault_server.address, login=login), clock=clock) as opened:
+    async with session(VaultServer(vault_server.address, login=login), clock=clock) as opened:
         with pytest.raises(ProviderRefused, match=f"refused the jwt login at auth/{mount}"):
             await opened.look_up_token()
         at = int(now().timestamp())

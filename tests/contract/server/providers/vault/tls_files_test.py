@@ -17,7 +17,7 @@ from caserver.common.environment import SystemClock, ThreadWorkers
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.given_chain import GivenChain
-from caserver.server.providers.vault.endpoint import Endpoint, resolve
+from caserver.server.providers.vault.endpoint import VaultServer, resolve
 from caserver.server.providers.vault.health import HealthCheck
 from caserver.server.providers.vault.lockout import Lockout
 from caserver.server.providers.vault.pki_engine import PKIEngine
@@ -45,7 +45,7 @@ class VerifyingServer:
         pair.key.rename(self.directory / where / "client.key")
         pair.cert.rename(self.directory / where / "client.pem")
 
-    def endpoint(self) -> Endpoint:
+    def endpoint(self) -> VaultServer:
         """Return the endpoint of a configuration with these files."""
         shutil.copy(self.authority.file, self.directory / "ca.pem")
         wanted = VaultConfiguration(
@@ -84,7 +84,7 @@ def verifying(tmp_path: Path) -> Iterator[VerifyingServer]:
 
 
 @asynccontextmanager
-async def session(endpoint: Endpoint) -> AsyncIterator[VaultSession]:
+async def session(endpoint: VaultServer) -> AsyncIterator[VaultSession]:
     workers = ThreadWorkers(1)
     opened = VaultSession(endpoint, Lockout(SystemClock()), clock=SystemClock(), workers=workers, pool_size=1)
     try:
@@ -173,4 +173,4 @@ async def test_the_health_check_reloads_files_and_reports_unusable_ones(verifyin
 def test_the_unreadable_one_of_two_settings_is_named(tmp_path: Path, key: str) -> None:
     paths = {"CAFile": WebCA(tmp_path).file, "CAPath": tmp_path, key: tmp_path / "missing"}
     with pytest.raises(InvalidConfig, match=f"^{key}: "):
-        read_certificates(Endpoint("https://127.0.0.1", ca_file=paths["CAFile"], ca_path=paths["CAPath"]))
+        read_certificates(VaultServer("https://127.0.0.1", ca_file=paths["CAFile"], ca_path=paths["CAPath"]))

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from caserver.errors import Unavailable
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import encode_pem, public_key_der
-from caserver.pki.leaf_der import Issuer
+from caserver.pki.leaf_der import LeafSigner
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.leaves.checks import JOB_MAX, Checks
 from caserver.server.operations.ca import DROP_AFTER, ChangeDenial, IssuedLeaf, SignLeaves
@@ -118,9 +118,9 @@ async def test_a_leaf_that_differs_from_its_order_is_found(checker):
         "spiffe://a.consul/ns/default/dc/dc1/svc/web", public_key_der(key.public_key()), 1 << 126, begin, begin + 60
     )
     signed = [
-        Issuer(root, key).sign(order),
-        Issuer(root, key).sign(replace(order, not_after=begin + 61)),
-        Issuer(root, private_key("ec-384")).sign(order),
+        LeafSigner(root, key).sign(order),
+        LeafSigner(root, key).sign(replace(order, not_after=begin + 61)),
+        LeafSigner(root, private_key("ec-384")).sign(order),
     ]
 
     faults = await Checks(checker, ManualClock()).faults(root, [(each, order) for each in signed])

@@ -19,7 +19,7 @@ from caserver.errors import (
 )
 from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX
-from caserver.pki.proof import Cell, Endpoint, prove
+from caserver.pki.proof import Cell, Credentials, prove
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.operations.ca import ChangeConfiguration, Effect, IssuedLeaf, RotateRoot
 from caserver.server.state.stored.commands import AbortChange, ActivateRoot, BeginChange, Reseal, SetConfiguration
@@ -256,7 +256,7 @@ async def test_a_chain_keeps_only_the_certificates_that_openssl_needs() -> None:
             await node.clock.advance(1)
             await node.configure({**operator_root(key), **UNLIMITED})
         (leaf,) = await node.sign("web")
-        proxy = Endpoint(leaf.chain_pem, Secret(key_pem("ec-256")))
+        proxy = Credentials(leaf.chain_pem, Secret(key_pem("ec-256")))
 
         assert prove([Cell(root.id, proxy, (root.pem,)) for root in node.state.roots], node.clock.now()) == []
         assert len(active(node).intermediates) < 5
