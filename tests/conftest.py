@@ -26,7 +26,7 @@ LONGEST = (
     "fault/stolen_server",
     "sim/simulator",
     "fault/vault_errors",
-    "contract/server/authority/vault_rotation",
+    "contract/server/providers/vault/rotation",
     "e2e/production",
     "e2e/packages",
     "e2e/page",

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.contract.server.authority.vault_intermediate_test import sign_into
+from tests.contract.server.providers.vault.intermediate_test import sign_into
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.judges.leaks import leaks

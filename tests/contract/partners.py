@@ -20,8 +20,8 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.state.machine.federation_apply import partners_of
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.revoking import Fleet, read
-from tests.contract.server.api.handlers.snapshot_test import unchunked
 from tests.contract.world import START
+from tests.features.backups.api_test import unchunked
 from tests.testkit.doubles.fakes import ManualClock
 
 PARTNERS = "/v1/connect/ca/partners"

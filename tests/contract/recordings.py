@@ -25,7 +25,7 @@ RUNS = _load("runs.jsonl")
 # Recordings that are not replayed here: name pattern -> reason.
 OUT_OF_SCOPE: Mapping[str, str] = {
     "c08-*-acl-*": "are replayed in tests/contract/consul/acl_commands_test.py, against a server with ACLs enabled",
-    "c08-snapshot-*": "are replayed in tests/contract/cli/snapshot_test.py, against a server that sends archives",
+    "c08-snapshot-*": "are replayed in tests/features/backups/commands_test.py, against a server that sends archives",
     "c08-connect-envoy-bootstrap": "needs the service catalog of a local agent, which caserver does not have",
     "c08-connect-proxy-register": "registers a service, and caserver has no service catalog",
     "c04-config-after-prune": "shows a configuration that caserver refuses: SkipValidate",

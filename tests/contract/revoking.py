@@ -17,8 +17,8 @@ from caserver.pki.effect_report import tag_of_id
 from caserver.pki.spiffe import ServiceID
 from caserver.server.state.views.links import offered
 from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.server.api.handlers.hosts_test import join, made, proof
 from tests.contract.world import World
+from tests.features.hosts.api_test import join, made, proof
 from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain

@@ -14,8 +14,8 @@ from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.snapshots import Backups
 from caserver.server.state.stored.model import RESTORE_IDLE, CAState
-from tests.contract.server.api.handlers.snapshot_test import ANOTHER_ROOT, change
 from tests.contract.world import KEYRING, World, running
+from tests.features.backups.api_test import ANOTHER_ROOT, change
 from tests.testkit.doubles.fakes import FakeLog, settle
 
 PIECE = 4000  # characters of one command: two pieces

@@ -15,10 +15,10 @@ from caserver.client.feed import Feed
 from caserver.client.login import AuthMethodLogin, Login
 from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers
+from tests.features.logins.client_test import Cluster
 from tests.testkit.doubles.fake_ca import GRANTS, SIGN, FakeCA, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.unit.client.feed_test import advance, leaves
-from tests.unit.client.login_test import Cluster
 from tests.unit.client.servers_test import Renewed
 
 MINUTE, HOUR = 60, 3600

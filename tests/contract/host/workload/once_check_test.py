@@ -10,7 +10,7 @@ import pytest
 
 from caserver.host.workload.given import read_given
 from caserver.pki.effect_report import Obstacle
-from tests.contract.host.workload.reports_test import Rig, files
+from tests.features.holders.agent_test import Rig, files
 from tests.testkit.doubles.fake_ca import FakeCA, serving
 
 

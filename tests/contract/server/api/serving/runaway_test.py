@@ -14,9 +14,9 @@ from caserver.server.api.options import Options
 from caserver.server.authority.leaves.runaways import LASTS, PAUSE
 from tests.contract.acl_world import MASTER, get, guarded, put, secret_of
 from tests.contract.server.api.handlers.ca_status_test import read
-from tests.contract.server.api.handlers.hosts_test import join, made, proof
-from tests.contract.server.api.handlers.login_test import set_up, token_of
 from tests.contract.server.api.serving.signing_abuse_test import csr, rules
+from tests.features.hosts.api_test import join, made, proof
+from tests.features.logins.api_test import set_up, token_of
 
 RATE = 4  # leaves per second
 LIMITED = {"CSRMaxPerSecond": RATE}

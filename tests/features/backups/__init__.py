@@ -1,0 +1,1 @@
+"""Snapshots, automatic backups and restores."""

@@ -1,0 +1,97 @@
+"""``caserver init -restore`` writes the folders of a cluster that continues a lost one, or nothing."""
+
+from pathlib import Path
+
+import pytest
+
+from caserver.cli import main
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.keyring import Keyring, decode_secret
+from tests.contract.cli.init_test import contents, loaded
+from tests.features.backups.commands_test import CONSULS
+from tests.features.backups.schedule_test import started
+from tests.testkit.processes.cluster import keygen
+
+SERVERS = ("new1=192.0.2.11", "new2=192.0.2.12", "new3=192.0.2.13")
+
+
+async def save(directory, name, **acl):
+    keyring = Keyring([decode_secret((directory / "lost/ca1/cluster_secret").read_text().strip())])
+    async with started(None, keyring=keyring, acl=ACLSettings(enabled=True, **acl)) as rig:
+        (directory / name).write_bytes(b"".join(await rig.server.node.backups.save(rig.log.state)))
+    return rig.log.state
+
+
+@pytest.fixture
+async def lost(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    settings = "-datacenter=east", "-name=lb.example.com", "-https-port=9501", "-server-port=9300"
+    assert main(["init", "-out=lost", *settings, "ca1=192.0.2.1"], {}) == 0
+    capsys.readouterr()
+    return await save(tmp_path, "backup.snap", default_allow=False)
+
+
+def test_the_folders_have_the_backup_the_old_settings_and_the_new_servers(lost, tmp_path, capsys):
+    assert main(["init", "-restore=backup.snap", "-config-dir=lost/ca1", "-out=new", *SERVERS], {}) == 0
+
+    old, new = loaded(tmp_path / "lost/ca1"), loaded(tmp_path / "new/new2")
+    for field in ("cluster_secrets", "datacenter", "ports", "tls"):
+        assert getattr(new, field) == getattr(old, field)
+    assert [*new.peers] == ["new1", "new2", "new3"]
+    assert [each.read_bytes() for each in tmp_path.glob("new/*/data/*")] == [Path("backup.snap").read_bytes()] * 3
+    assert {each.stat().st_mode & 0o77 for each in tmp_path.glob("new/*/**/*")} == {0}
+    printed = capsys.readouterr()
+    assert (lost.trust_domain in printed.out, printed.err) == (True, "")
+
+
+@pytest.mark.parametrize("flags", [(), ("-datacenter=east",)])
+def test_the_secret_alone_is_enough_also_as_a_former_one(lost, tmp_path, flags, capsys):
+    Path("secret").write_text(f"\ufeff{keygen()}\r\n{Path('lost/ca1/cluster_secret').read_text()}")
+    Path("secret").chmod(0o600)
+
+    assert main(["init", "-restore=backup.snap", "-secret-file=secret", "-out=new", *flags, *SERVERS], {}) == 0
+
+    assert len(loaded(tmp_path / "new/new1").cluster_secrets) == 2
+    assert Path("new/https-ca.pem").read_text().count("BEGIN") == 2
+    warnings = capsys.readouterr().err
+    assert ("the datacenter is dc1" in warnings) == (not flags)
+    assert "the servers accept all 2 secrets" in warnings
+
+
+async def test_a_backup_that_admits_everybody_causes_a_warning(lost, tmp_path, capsys):
+    await save(tmp_path, "open.snap", default_allow=True)
+
+    assert main(["init", "-restore=open.snap", "-config-dir=lost/ca1", "-out=new", *SERVERS], {}) == 0
+    assert "any client gets leaves" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "fault"),
+    [
+        ("-restore=backup.snap", "needs either -config-dir"),
+        ("-restore=backup.snap -config-dir=lost/ca1 -secret-file=other", "needs either -config-dir"),
+        ("-secret-file=other", "needs -restore"),
+        ("-add -restore=backup.snap", "remove -restore"),
+        ("-restore= -config-dir=lost/ca1", "-restore: no value"),
+        ("-restore=backup.snap -secret-file=", "-secret-file: no value"),
+        ("-restore=backup.snap -secret-file=missing", "-secret-file: missing cannot be read"),
+        ("-restore=backup.snap -secret-file=lost/management.token", "-secret-file: "),
+        ("-restore=backup.snap -secret-file=other", "is sealed with key"),
+        ("-restore=missing -config-dir=lost/ca1", "No such file"),
+        ("-restore=other -config-dir=lost/ca1", "is not a snapshot"),
+        ("-restore=consul.snap -config-dir=lost/ca1", "caserver help consul"),
+        ("-restore=backup.snap -config-dir=lost/ca1 -out=lost", "is not empty"),
+    ],
+)
+def test_a_refusal_writes_nothing(lost, tmp_path, words, fault, capsys):
+    Path("other").write_text(keygen())
+    Path("other").chmod(0o600)
+    Path("consul.snap").write_bytes(CONSULS.read_bytes())
+    before = contents(tmp_path)
+
+    assert main(["init", "-out=new", *words.split(), *SERVERS], {}) == 1
+
+    printed = capsys.readouterr().err
+    assert fault in printed
+    assert Path("lost/management.token").read_text().strip() not in printed
+    assert contents(tmp_path) == before

@@ -1,0 +1,1 @@
+"""Partners: other trust domains, their bundles, and the services that get them."""

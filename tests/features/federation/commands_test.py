@@ -1,0 +1,110 @@
+"""The commands about partners and JWT-SVIDs, with real leaders."""
+
+import json
+
+import jwt
+import pytest
+import pytest_asyncio
+
+from caserver.cli.ca.change import patiently
+from caserver.client import UnexpectedResponse
+from tests.contract.partners import ROUND_TRIP, internet
+from tests.features.hosts import commands_test as hosts_test
+
+run = hosts_test.run
+
+
+@pytest_asyncio.fixture
+async def net():
+    async with internet() as found:
+        await found.cluster("us")
+        yield found
+
+
+@pytest.fixture
+def world(net):
+    return net.hosts["us.test"].world
+
+
+async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, run, tmp_path):
+    us, eu = net.hosts["us.test"], await net.cluster("eu")
+    (tmp_path / "eu.partner").write_text(f"{await eu.string()}\r\n", "utf-16")
+    own = await run("connect ca partner string -server=us.test:8501")
+    assert (await eu.add(String=own)).status == 200
+
+    added = await run(f"connect ca partner add -service=web,api @{tmp_path}/eu.partner")
+    assert added.split()[-3:] == ["yes", "api,", "web"]
+    assert "restart the services" in await run(f"connect ca partner set -service=db spiffe://{eu.domain}")
+    await run(f"connect ca partner add -replace {await eu.string()}")
+    assert us.partner.services == ("db",)
+
+    net.cut.add("eu.test")
+    await net.clock.advance(3 * ROUND_TRIP)
+    assert "no answer in time" in await run("connect ca partner list")
+    assert (await run("connect ca doctor", 1)).count(f"PartnerBundleStale: {eu.domain}") == 1
+    assert eu.domain in await run("operator review")
+    await run(f"connect ca partner remove {eu.domain}")
+    assert await run("connect ca partner list") == "There is no partner.\n"
+
+
+def test_a_withdrawal_waits_once_as_long_as_the_leader_asks():
+    pauses = []
+
+    def send():
+        if not pauses:
+            raise UnexpectedResponse(429, "partners", 70)
+        return "answer"
+
+    assert (patiently(send, pauses.append), pauses) == ("answer", [70])
+
+
+async def test_an_exported_bundle_is_a_file_for_a_partner(net, run, tmp_path):
+    us = net.hosts["us.test"]
+    await run("connect ca jwt-issuer enable")
+    (tmp_path / "bundle").write_text(await run("connect ca partner export"))
+
+    await run(f"connect ca partner add -service=web -trust-domain=copy.example -profile=file -bundle={tmp_path}/bundle")
+
+    assert (us.foreign_roots, len(us.partner.bundle.jwt_keys)) == (us.roots, 2)
+
+
+async def test_settings_of_the_issuer_stay_without_their_flag(run):
+    await run("connect ca jwt-issuer enable -url=https://id.example -algorithm=RS256")
+    await run("connect ca jwt-issuer enable -ttl=1m")
+    await run("connect ca jwt-issuer rotate")
+
+    status = json.loads(await run("connect ca jwt-issuer status -format=json"))
+    claims = jwt.decode(
+        (await run("connect ca jwt -audience=a -audience=b web")).strip(), options={"verify_signature": False}
+    )
+
+    assert (status["Algorithm"], [each["Role"] for each in status["Keys"]]) == ("RS256", ["signs", "next", "retired"])
+    assert (claims["iss"], claims["aud"], claims["exp"] - claims["iat"]) == ("https://id.example", ["a", "b"], 90)
+    assert "no OIDC discovery" in await run("connect ca jwt-issuer enable -url=none")
+    assert "JWT-SVIDs are off." in await run("connect ca jwt-issuer disable")
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        ("partner add -service=web", "give the partner string"),
+        ("partner add caserver-partner-1/x", "with -service"),
+        ("partner add -service=web -trust-domain=a.example", "-profile with one of"),
+        ("partner add -service=web -trust-domain=a.example -profile=file -bundle=/missing", "no such file"),
+        ("partner add -service=web eu.partner", "write @FILE"),
+        ("jwt -audience=db spiffe://a.example/web", "not its SPIFFE ID"),
+        ("partner set -service= a.example", "-service=none"),
+        ("partner set a.example", "with -service"),
+        ("partner remove a.example", "there is none"),
+        ("partner string -server=ca", "host and port"),
+        ("jwt web", "-audience"),
+        ("jwt -audience=db web", "jwt-issuer enable"),
+        ("jwt-issuer enable -url=", "-url=none"),
+        ("jwt-issuer enable -algorithm=HS256", "ES256 or RS256"),
+    ],
+)
+async def test_a_mistake_changes_nothing(world, run, words, text):
+    before = world.log.state
+
+    assert text in await run(f"connect ca {words}", 1)
+    assert world.log.state is before

@@ -1,0 +1,1 @@
+"""Names and lifetimes that operators grant to services and hosts."""

@@ -1,0 +1,220 @@
+"""Receipts under a loop: the holders stay known, and their number gives the reissue window."""
+
+import json
+
+import pytest
+
+from caserver.errors import ProviderUnavailable
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.call import Call
+from caserver.server.api.handlers.ca_status import get_status
+from caserver.server.api.options import Options
+from caserver.server.internode.releases import Release
+from caserver.server.node.receipts import PAGE, Receipts
+from caserver.server.operations.ca import IssuedLeaf, SignLeaves
+from caserver.server.operations.receipts import ExchangeReceipts
+from caserver.server.state.stored.commands import IssueLeaves
+from caserver.server.state.stored.model import HOUR, LeafBatch
+from caserver.server.state.views.reissue import HOLDER_LEAVES_MAX
+from caserver.server.state.views.reported import Reported
+from tests.contract.world import running
+from tests.features.holders.api_test import put
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.rigs.nodes import csr_for, leading_node
+from tests.unit.server.authority.external_test import vault
+
+MOST = 400  # receipts in a table
+HONEST = [f"address 192.0.2.{number}" for number in range(20)]
+LOOP = "address 198.51.100.1"
+
+
+def record_leaves(world, *services):
+    """Enter leaves in the ledger, and return them."""
+    log, at = world.leader_log, int(world.clock.now().timestamp())
+    state, times = log.state, (at - 60, at + 72 * HOUR)
+    serials = tuple((state.index << 32) + number for number in range(len(services)))
+    log.commit(IssueLeaves(at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)))
+    return [
+        IssuedLeaf(serial, "", service, "", *times, state.active_root.id, state.ca_epoch, state.next_index)
+        for service, serial in zip(services, serials, strict=True)
+    ]
+
+
+class Servers:
+    """The receipts of two servers, with small tables."""
+
+    def __init__(self, world, most=MOST):
+        self.world, self._most, self._started = world, most, 0
+        self.tables = {}
+        self.logs = {"n1": world.log, "n2": world.leader_log}
+        for name, log in self.logs.items():
+            log.links = {other: True for other in self.logs if other != name}
+            self.restart(name)
+
+    def restart(self, name):
+        self._started += 1
+        self.tables[name] = Receipts(
+            self.logs[name],
+            leader=lambda: self,
+            clock=self.world.clock,
+            may_sign=lambda *_: True,
+            entropy=SeededEntropy(self._started),
+            most=self._most,
+        )
+
+    async def ask(self, name, caller, request):
+        return await self.tables[name].handlers[ExchangeReceipts](caller, request)
+
+    def record(self, *services):
+        return record_leaves(self.world, *services)
+
+    def send(self, name, holder, *services):
+        for leaf in self.record(*services):
+            self.tables[name].note(leaf, holder)
+
+    async def exchange(self):
+        await self.tables["n1"].census(self.world.log.state, always=True)
+
+    async def census(self):
+        return await self.tables["n1"].census(self.world.log.state)
+
+    def window(self):
+        return self.tables["n1"].window(self.world.log.state)
+
+
+def cluster(level=3):
+    return running(dev=False, leader="n2", releases=dict.fromkeys(("n1", "n2", "n3"), Release("1.0", level)))
+
+
+async def loop_among_honest_holders(servers, services):
+    """The honest holders get their leaves first: half of them from a cache."""
+    (cached,) = servers.record("db")
+    servers.tables["n2"].note_cached(cached, is_new=True, spare=False)
+    for holder in HONEST[::2]:
+        servers.tables["n2"].note(cached, holder, cached=True)
+    for holder in HONEST[1::2]:
+        servers.send("n1", holder, "db")
+    for start in range(0, len(services), 100):
+        servers.send("n2", LOOP, *services[start : start + 100])
+        await servers.exchange()
+    await put(servers.world, "rotate")
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("names", [1, 2000], ids=["one service", "invented names"])
+async def test_a_loop_evicts_only_its_own_receipts(names, level):
+    async with cluster(level) as world:
+        servers = Servers(world)
+        await loop_among_honest_holders(servers, [f"s{number % names}" for number in range(2000)])
+        census = await servers.census()
+
+        assert sorted(census.behind["db"]) == sorted(HONEST)
+        assert "db" not in census.unknown or names > 1  # then a cache may have had further readers
+        assert bool(census.doubt()) == (names > 1 or level < 3)
+        assert servers.window() == 30
+
+
+async def test_holders_stay_known_when_a_loop_fills_the_ledger_and_a_server_restarts():
+    async with cluster() as world:
+        servers = Servers(world)
+        world.log.limit_ledger(500)
+        await loop_among_honest_holders(servers, ["web"] * 2000)
+        servers.restart("n1")
+        census = await servers.census()
+
+        assert world.log.state.ledger.leaf_count <= 500
+        assert (len(census.behind["db"]), list(census.behind["web"]), census.doubt()) == (len(HONEST), [LOOP], "")
+
+
+async def test_a_loop_does_not_hide_a_leaf_whose_receipt_is_lost():
+    async with cluster() as world:
+        servers = Servers(world)
+        servers.send("n1", HONEST[0], "payments")
+        servers.restart("n1")
+        await loop_among_honest_holders(servers, ["web"] * 2000)
+
+        assert "payments" in (await servers.census()).unknown
+
+
+async def test_a_full_tally_does_not_hide_the_readers_of_a_cache_that_has_crashed():
+    async with cluster() as world:
+        servers = Servers(world)
+        servers.tables["n2"].note_cached(*servers.record("db"), is_new=True, spare=False)
+        await servers.exchange()
+        servers.restart("n2")
+        await put(world, "rotate")
+
+        assert "db" in (await servers.census()).unknown
+
+
+async def test_the_window_follows_the_holders_and_not_their_renewals():
+    async with cluster() as world:
+        servers = Servers(world, most=100_000)
+        for _ in range(3):
+            for number, leaf in enumerate(servers.record(*["web"] * 1000)):
+                servers.tables["n2"].note(leaf, f"token {number}")
+        await servers.exchange()
+        assert servers.window() == 40  # at half of the default limit
+
+        servers.send("n1", LOOP, *(f"s{number}" for number in range(2000)))
+        assert servers.window() == 40 + HOLDER_LEAVES_MAX / 25
+
+
+async def test_leaves_that_vault_did_not_sign_are_not_live_and_have_no_holder():
+    server = FakeVault(clock := ManualClock())
+    async with leading_node(clock=clock, server=server) as node:
+        await node.configure(vault(), provider="vault")
+        (leaf,) = await node.sign("web")
+        node.view.receipts.note(leaf, HONEST[0])
+        node.external.failures["sign_leaves"] = ProviderUnavailable("Vault is sealed")
+        with pytest.raises(ProviderUnavailable):
+            await node.execute(Caller(), SignLeaves((csr_for("web"),) * 120))
+        await clock.advance(1)
+        del node.external.failures["sign_leaves"]
+
+        status = json.loads((await get_status(node.view, Call(Options(), ""))).body.plain)
+        assert (status["Leaves"], status["Roots"][0]["LiveLeaves"]) == (1, 1)
+        plan = await node.configure(vault("root-b", "inter-b", CSRMaxPerSecond=2), provider="vault")
+        assert (plan.rotation.leaves, plan.rotation.reissue_seconds) == (1, 30)
+        assert (await node.view.receipts.census(node.state)).doubt() == ""
+
+
+async def test_reports_reach_the_other_server_in_pages_and_after_its_restart():
+    async with cluster(4) as world:
+        servers, holders = Servers(world, most=10 * PAGE), [f"address 192.0.2.{number}" for number in range(PAGE + 200)]
+        for holder, leaf in zip(holders, servers.record(*["db"] * len(holders)), strict=True):
+            servers.tables["n2"].note(leaf, holder)
+            report = Reported("db", holder, "a", leaf.not_after, (), (), True, "", 0, False, False, 0, 0.0)
+            servers.tables["n2"].note_reports([report])
+        servers.tables["n2"].note_bundle_read()
+
+        for _ in range(2):
+            census = await servers.tables["n1"].census(world.log.state, always=True)
+            assert (sum(len(each.reports) for each in census.holdings), census.is_bundle_read) == (len(holders), True)
+            servers.restart("n1")
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_the_end_of_a_name_reaches_the_other_server_unless_a_process_has_taken_it_there(is_taken):
+    async with cluster(4) as world:
+        servers = Servers(world)
+        (leaf,) = servers.record("db")
+
+        async def counted(server):
+            (holding,) = (await servers.tables[server].census(world.log.state, always=True)).holdings
+            return {(each.reporter, each.run) for each in holding.reports}
+
+        def report(server, name, run):
+            found = Reported("db", LOOP, name, leaf.not_after, (), (), True, "", 0, False, False, 0, 0.0, run=run)
+            servers.tables[server].note_reports([found])
+            world.clock.elapsed += 1
+
+        servers.tables["n2"].note(leaf, LOOP)
+        report("n2", "a", "first")
+        assert await counted("n1") == {("a", "first")}
+        if is_taken:
+            report("n1", "a", "second")
+        report("n2", "b", "first")
+
+        assert await counted("n1") == {("b", "first"), *[("a", "second")] * is_taken}

@@ -1,0 +1,1 @@
+"""Hosts: join tokens, the proofs of a host's key, and copied disks."""

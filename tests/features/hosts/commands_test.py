@@ -1,0 +1,161 @@
+"""The commands about hosts, and what ``doctor`` says of them, with a real leader and the code of real hosts."""
+
+import asyncio
+import re
+import shutil
+import socket
+from functools import partial
+
+import pytest
+import pytest_asyncio
+from msgspec.structs import replace
+
+from caserver.cli import main
+from caserver.client import Client, ClientSettings, Secret
+from caserver.client.login import HostLogin
+from caserver.common.environment import release
+from caserver.common.join_string import JoinString
+from caserver.host.workload import joining
+from caserver.server.state.views.contacts import successors
+from tests.contract.acl_world import MASTER, get, guarded, made_token
+from tests.features.acl.commands_test import Session
+from tests.features.backups.api_test import unchunked
+from tests.features.hosts.api_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
+from tests.features.hosts.joining_test import Machine, invitation
+from tests.features.logins.commands_test import HOST
+from tests.testkit.doubles.scripted import scripted_server
+
+PRUNE = "acl host prune -silent-for=2h"
+
+
+@pytest_asyncio.fixture
+async def world():
+    async with guarded() as found:
+        yield found
+
+
+def address(world):
+    return "{}:{}".format(*world.server.addresses[0])
+
+
+@pytest.fixture
+def run(world, capsys):
+    async def running(words, code=0):
+        capsys.readouterr()
+        environ = {"CONSUL_HTTP_ADDR": address(world), "CONSUL_HTTP_TOKEN": MASTER}
+        ended = await asyncio.to_thread(main, words.split(), environ)
+        text = "".join(capsys.readouterr())
+        assert code in {None, ended}, text
+        return text
+
+    return running
+
+
+async def names(world):
+    return sorted(each["Name"] for each in await hosts(world))
+
+
+async def with_two_hosts(world):
+    for name, key in (("gone", KEY), ("runs", OTHER_KEY)):
+        await join(world, proof(world, key), (await made(world, "web", HostName=name))["JoinToken"])
+
+
+async def test_a_host_is_listed_changed_and_deleted_by_its_name(world, run, tmp_path):
+    text = await run("acl join-token create -service=web -host-name=web-1 -uses=1 -description=x")
+    created = dict(re.findall(r"^(\w+): +(\S+)$", text, re.MULTILINE))
+    (tmp_path / "token").write_text(created["JoinToken"])
+    login = HostLogin(tmp_path / "token", tmp_path / "key", clock=world.clock)
+    await asyncio.to_thread(login.send, Client(ClientSettings(address=address(world))).call)
+
+    await run("acl host update -name=WEB-1 -service=web -service=db -new-name=both")
+    listed = " ".join((await run("acl host list")).split())
+    assert "Name: both Description: x Services: web, db" in listed
+    assert f"Address: 127.0.0.1 Label: {socket.gethostname()} Release: {release()}" in listed
+    for flags in ("-name=web-1", "-name=", "-name=bot", f"-name=both -id={created['ID']}"):
+        await run(f"acl host delete {flags}", 1)
+    assert await names(world) == ["both"]
+    assert f"caserver connect ca revoke -host={created['ID']}" in await run("acl host delete -name=both")
+    assert await names(world) == []
+
+
+async def test_a_copied_state_directory_is_reported(world, run, tmp_path):
+    machine = Machine(world, tmp_path)
+    await machine.join(await invitation(world))
+    shutil.copytree(machine.state, tmp_path / "copy")
+
+    for directory, is_shared in ((machine.state, False), (tmp_path / "copy", True)):
+        await world.clock.advance(2)
+        login = HostLogin(None, directory / "host.key", clock=world.clock)
+        await asyncio.to_thread(login.send, Client(ClientSettings(address=address(world))).call)
+        assert ("Same Key On:  127.0.0.1" in await run("acl host list")) is is_shared
+        assert ("several machines use the key of 1 of 1" in await run("connect ca doctor", None)) is is_shared
+
+
+async def test_a_host_of_a_group_knows_its_own_id_and_the_servers_know_when_it_joins_again(world, tmp_path):
+    machine, group = Machine(world, tmp_path), await made(world, "web", Uses=5)
+    given = replace(await invitation(world), host=group["ID"][:8], secret=Secret(group["JoinToken"]))
+    await machine.join(given)
+    first = joining.host_id(machine.state)
+    assert [each["ID"] for each in await hosts(world) if each["Joined"]] == [first]
+
+    await machine.join(await invitation(world))
+
+    assert joining.former_host(machine.state).endswith(f"-id={first}")
+    assert successors(world.log.state.acl)[first].startswith(joining.host_id(machine.state))
+
+
+async def test_silent_hosts_are_counted_and_deleted_together(world, run):
+    await with_two_hosts(world)
+    await made(world, "web", HostName="new", TTL="24h")
+    for _ in range(5):
+        await world.clock.advance(1800)
+        await join(world, proof(world, OTHER_KEY))
+
+    assert "WARN  hosts        1 of 2 have not logged in for an hour" in await run("connect ca doctor", None)
+    for wrong in ("", "-silent-for=30d", "-silent-for=1h", "-silent-for=-5h"):
+        await run(f"acl host prune {wrong}", 1)
+    assert "No host was silent" in await run("acl host prune -silent-for=3h")
+    assert "Would delete 1 of 2" in await run(f"{PRUNE} -dry-run")
+    assert await names(world) == ["gone", "new", "runs"]
+    await run(PRUNE)
+    assert await names(world) == ["new", "runs"]
+
+
+async def test_hosts_are_not_deleted_for_the_silence_of_an_outage_or_a_wrong_clock(world, run):
+    await with_two_hosts(world)
+    world.clock.set_wall(YEAR)
+
+    assert "Nothing was deleted" in await run(PRUNE, 1)
+    assert (await join(world, proof(world, OTHER_KEY))).status == 200  # the others may follow soon
+    assert "Nothing was deleted" in await run(PRUNE, 1)
+    await run(f"{PRUNE} -force")
+    assert await names(world) == ["runs"]
+
+
+@pytest.mark.parametrize(("server", "warns"), [("127.0.0.30", True), ("CA.example", False), ("[::1]", False)])
+def test_a_server_that_the_certificate_lacks_causes_a_warning(server, warns, capsys):
+    string = JoinString(("ca1:8501",), ("ab",), ("web",), "1111", 1, Secret("s")).reveal()
+    with scripted_server() as scripted:
+        session = Session(scripted, capsys)
+        create = partial(session.run, "join-token", "create", "-service=web", f"-server={server}:8501")
+
+        assert create(answers=(HOST | {"Join": string, "ServerNames": ["ca.example", "::1"]},)) == 0
+    assert ("tls.names" in session.err) is warns
+
+
+async def test_doctor_counts_the_hosts_that_have_not_come_back_after_a_restore(world, run):
+    await with_two_hosts(world)
+    backup = unchunked((await get(world, "/v1/snapshot")).body)
+    assert "OK    hosts        2 joined" in await run("connect ca doctor", None)
+
+    assert (await world.fetch("PUT", "/v1/snapshot", {"X-Consul-Token": MASTER}, backup)).status == 200
+    assert (await join(world, proof(world, later=1))).status == 200
+
+    assert "1 of 2 have not logged in since the restore" in await run("connect ca doctor", None)
+
+
+async def test_no_description_lets_a_token_pass_for_that_of_a_host(world, run):
+    await with_two_hosts(world)
+    await made_token(world, Description="token of a host\nAuth Method:      (host)")
+
+    assert len(re.findall(r"(?m)^Auth Method: +\(host\)$", await run("acl token list"))) == 2

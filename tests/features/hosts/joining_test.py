@@ -1,0 +1,200 @@
+"""A host joins a real leader with a join string."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from msgspec.structs import replace
+
+from caserver.client import ClientError, ClientSettings, Secret
+from caserver.client.runtime import Runtime
+from caserver.client.state_file import write_state
+from caserver.common.environment import SystemEntropy
+from caserver.common.join_string import JoinString
+from caserver.host.workload import joining
+from caserver.host.workload.access import Access, ClocksDiffer, leaf_hashes
+from caserver.host.workload.settings import read_settings
+from caserver.pki.tls import server_context
+from caserver.server.api.serving.server import ApiServer, Listener
+from tests.contract.acl_world import MASTER, at, guarded
+from tests.features.hosts.api_test import hosts, made
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.judges.leaks import files_in, leaks
+from tests.unit.host.workload.restart_test import KNOWN
+
+ROOTS = "/v1/connect/ca/roots"
+
+
+class Machine:
+    """A host whose settings name the leader."""
+
+    def __init__(self, world, directory):
+        self.world, self.directory, self.state = world, directory, directory / "state"
+        self.clock = world.clock
+        self.servers = ("http://{}:{}".format(*world.server.addresses[0]),)
+        directory.mkdir(exist_ok=True)
+
+    def settings(self, services=("web",), **flags):
+        workloads = {each: {"directory": f"{self.directory}/{each}"} for each in services}
+        flags = {"state_dir": str(self.state), **flags}
+        found = read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
+        return replace(found, access=replace(found.access, servers=self.servers))
+
+    async def join(self, given, **settings):
+        (file := self.directory / "join").write_text(given.reveal())
+        runtime = Runtime(clock=self.clock)
+        return await asyncio.to_thread(joining.join, file, self.state, self.settings(**settings), runtime)
+
+    @property
+    def access(self):
+        return joining.joined_access(Access((), ClientSettings()), self.state)
+
+    def edit(self, **members):
+        file = self.state / "joined.json"
+        file.write_text(json.dumps(json.loads(file.read_text()) | members))
+
+
+async def invitation(world, server="ca1:8501", **members):
+    host = await made(world, "web")
+    expires_at, secret = int(at(host["ExpirationTime"])), Secret(host["JoinToken"])
+    return JoinString((server,), (), ("web",), host["ID"].partition("-")[0], expires_at, secret, **members)
+
+
+@asynccontextmanager
+async def answering(status, roots):
+    """Run a server that shows these roots and answers all else with ``status``; yield its address and the requested paths."""
+    paths = []
+
+    async def answer(request):
+        paths.append(request.path)
+        return web.json_response(roots, status=200 if request.path == ROOTS else status)
+
+    async with RawTestServer(answer) as server:
+        yield f"http://{server.host}:{server.port}", paths
+
+
+@pytest_asyncio.fixture
+async def world():
+    async with guarded() as found:
+        yield found
+
+
+@pytest.fixture
+def machine(world, tmp_path):
+    return Machine(world, tmp_path)
+
+
+async def test_a_join_string_is_applied_once_even_after_later_ones(world, machine):
+    strings = [await invitation(world, f"ca{number}:8501", fixed=number == 1) for number in range(3)]
+    for before, given in zip((None, *strings), strings, strict=False):
+        assert joining.has_joined(machine.state) == (before is not None)
+        assert await machine.join(given)
+        assert (machine.access.host, machine.access.follows) == (given.host, not given.fixed)
+        hint = joining.former_host(machine.state)
+        assert before.host in hint if before else not hint
+    stored = files_in(machine.state)
+
+    assert [await machine.join(each) for each in strings] == [None] * 3
+
+    assert (machine.access.servers, files_in(machine.state)) == (("https://ca2:8501",), stored)
+    assert not leaks(stored, *(each.secret.reveal() for each in strings))
+
+
+async def test_a_string_must_allow_every_service_or_its_proxy(world, machine):
+    given = await invitation(world)
+    with pytest.raises(ClientError, match="does not allow db, db-sidecar-proxy,"):
+        await machine.join(given, services=("web", "db", "db-sidecar-proxy"))
+
+    assert await machine.join(given, services=("web", "web-sidecar-proxy"))
+
+
+async def test_a_host_leaves_its_trust_domain_only_if_the_settings_name_the_new_one(world, machine):
+    await machine.join(await invitation(world))
+    given, trust_domain = await invitation(world), world.log.state.trust_domain
+    machine.edit(trust_domain="former.consul")
+    with pytest.raises(ClientError, match=f"is for the trust domain {trust_domain}, not for former.consul"):
+        await machine.join(given)
+
+    assert await machine.join(given, trust_domain=trust_domain)
+    assert await machine.join(await invitation(world))
+
+
+@pytest.mark.parametrize("fate", ["was used by another host, or deleted", "expired at"])
+async def test_a_refused_string_leaves_nothing_behind(world, machine, fate):
+    given = await invitation(world)
+    if fate == "expired at":
+        given = replace(given, expires_at=int(world.clock.now().timestamp()))
+    else:
+        await world.fetch("DELETE", f"/v1/acl/host/{(await hosts(world))[0]['ID']}", {"X-Consul-Token": MASTER})
+
+    with pytest.raises(ClientError, match=fate):
+        await machine.join(given)
+
+    assert not machine.state.exists()
+    with pytest.raises(ClientError, match="has not joined"):
+        _ = machine.access
+
+
+@pytest.mark.parametrize("days", [-2, 2])
+async def test_a_wrong_clock_is_named_and_does_not_use_up_the_string(world, machine, days):
+    given = await invitation(world)
+    machine.clock = ManualClock(world.clock.now() + timedelta(days=days))
+    with pytest.raises(ClocksDiffer, match=r"the clock of this host shows .* that of the server"):
+        await machine.join(given)
+
+    machine.clock = world.clock
+    assert await machine.join(given)
+
+
+@pytest.mark.parametrize("damage", [{"hosts": []}, {"authorities": ["text"]}])
+async def test_a_damaged_file_is_repaired_by_its_expired_string_with_the_same_key(world, machine, damage):
+    given = await invitation(world)
+    await machine.join(given)
+    stored = files_in(machine.state / "host.key", machine.state / "joined.json")
+    machine.edit(**damage)
+    with pytest.raises(ClientError, match="is damaged"):
+        joining.has_joined(machine.state)
+    joining.save_learned(machine.state, given.host, {"servers": ("https://ca4:8501",)})
+
+    assert await machine.join(replace(given, expires_at=0))
+
+    assert files_in(machine.state / "host.key", machine.state / "joined.json") == stored
+
+
+async def test_the_leaves_from_before_a_join_are_known_as_inherited(world, machine):
+    machine.state.mkdir()
+    write_state(machine.settings().state_path, KNOWN)
+
+    await machine.join(await invitation(world))
+
+    assert machine.access.inherited == leaf_hashes(KNOWN) != ()
+
+
+async def test_after_a_failure_the_join_token_goes_only_to_a_server_that_shows_roots(world, machine):
+    given, roots = await invitation(world), {"TrustDomain": world.log.state.trust_domain}
+    async with answering(500, roots) as (failing, of_failing), answering(200, {}) as (foreign, of_foreign):
+        in_turn, start = (failing, foreign, *machine.servers), int(given.host, 16)
+        machine.servers = tuple(in_turn[(each - start) % 3] for each in range(3))  # the ID selects the first server
+
+        assert await machine.join(given)
+
+    assert ("/v1/acl/join" in of_failing, {*of_foreign}) == (True, {ROOTS})
+
+
+async def test_a_host_keeps_the_ca_that_its_join_string_names(world, machine):
+    ca = world.node.https_ca
+    certificate = ca.issue(["127.0.0.1"], datetime.now(UTC), SystemEntropy())  # OpenSSL reads the real clock
+    server = ApiServer(world.node, [Listener("127.0.0.1", 0, server_context(*certificate, require_client=False))])
+    await server.start()
+    try:
+        given, machine.servers = await invitation(world, "{}:{}".format(*server.addresses[0])), ()
+        assert await machine.join(replace(given, fingerprints=ca.fingerprints))
+    finally:
+        await server.close()
+
+    assert machine.access.authorities == ca.pems

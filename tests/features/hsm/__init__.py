@@ -1,0 +1,1 @@
+"""CA keys in a device, through the provider ``pkcs11``."""

@@ -1,0 +1,1 @@
+"""Logins by auth methods and binding rules."""

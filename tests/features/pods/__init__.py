@@ -1,0 +1,1 @@
+"""Pods of Kubernetes: the signer, and pods as holders."""

@@ -1,0 +1,1 @@
+"""Revocations, denied services, and the removals that no restore undoes."""

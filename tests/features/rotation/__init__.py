@@ -1,0 +1,1 @@
+"""Changes of the root, as operators see them."""
