@@ -12,7 +12,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from tests import skips
+from tests import halves, skips
 from tests.testkit import seeds
 from tests.testkit.processes.cluster import Cluster
 from tests.testkit.processes.preloaded import Templates
@@ -58,10 +58,12 @@ settings.load_profile("steady")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     skips.add_option(parser)
+    halves.add_options(parser)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(skips.Skips(config))
+    config.pluginmanager.register(halves.Halves(config))
     gc.set_threshold(20_000)  # each full collection scans all modules and thousands of tests
     os.environ["SSL_CERT_FILE"] = os.devnull  # no test needs public roots, which aiohttp parses twice in every server
     # By default, structlog draws a traceback with rich, which blocks the event loop for seconds.

@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.processes.cluster import Cluster, Node, run_cli
@@ -194,6 +196,7 @@ def kill_the_leader(story: Story) -> None:
     cluster.wait_ready(leader)
 
 
+@pytest.mark.quick
 def test_the_documented_story(tmp_path: Path) -> None:
     with story_cluster(tmp_path) as story:
         for step in STEPS:

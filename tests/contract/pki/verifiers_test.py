@@ -43,6 +43,8 @@ from tests.testkit.rigs.nodes import DAY, leading_node, split_chain
 from tests.testkit.seeds import seeded
 from tests.unit.pki.chain_test import special_root
 
+pytestmark = pytest.mark.slow
+
 needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
 needs_java = pytest.mark.skipif(shutil.which("javac") is None, reason="the JDK is not installed")
 

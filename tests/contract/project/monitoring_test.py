@@ -13,6 +13,8 @@ from caserver.common.telemetry.metrics import METRICS
 from tests.testkit.manual import section
 from tests.testkit.programs.prometheus import ALERTS, MONITORING, PANELS, RULES
 
+pytestmark = pytest.mark.slow
+
 needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
 DAY = 86400
 GONE = "_"  # no sample

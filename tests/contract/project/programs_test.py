@@ -11,11 +11,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
-BASICS = ("bash", "cat", "chmod", "dirname", "find", "mkdir", "nproc", "sed", "touch")
+BASICS = ("bash", "cat", "chmod", "dirname", "find", "mkdir", "nproc", "sed", "touch", "xargs")
 NEW_PROGRAM = 'mkdir -p "${new%/*}" && touch "$new" && chmod +x "$new"'
 FAKES = {
     "bin/id": 'echo "$USER_ID"',
-    "bin/python": 'echo "pytest ran. $TEST_ADVICE"',
+    "bin/python": """
+[ "$2" = tests.changed ] && echo "$CHANGED" && exit
+echo "$*" >"$HOME/pytest"
+echo "pytest ran. $TEST_ADVICE" """,
     "bin/apt-cache": '[ "$2" = "$UNKNOWN" ] && echo "  Candidate: (none)" || echo "  Candidate: 1.0"',
     "bin/apt-get": f"""
 echo "apt-get $1" >>"$HOME/calls"
@@ -43,6 +46,8 @@ class Machine:
         self.home = home
         (home / "bin").mkdir()
         (home / "scripts").mkdir()
+        for folder in ("features/jwt", "features/acl", "unit/server/acl"):
+            (home / "tests" / folder).mkdir(parents=True)
         (home / "scripts/no-services").symlink_to(ROOT / "scripts/no-services")
         for name in ("test", "apt-install", "packages.sh", "programs.sh"):
             shutil.copy(ROOT / "scripts" / name, home / "scripts")
@@ -72,23 +77,52 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-@pytest.mark.parametrize("arguments", [(), ("e2e",), ("unit", "tests/fault/")])
+@pytest.mark.parametrize("arguments", [("all",), ("slow",), ("e2e",), ("unit", "tests/fault/")])
 def test_root_gets_all_programs_once(machine: Machine, arguments: tuple[str, ...]) -> None:
     assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", "micromamba", "micromamba"])
     assert (machine.home / "helper").read_text() == f"{machine.home}/scripts/no-services/invoke-rc.d\n"
     assert machine.test(*arguments) == ("", [])
 
 
-@pytest.mark.parametrize("argument", ["unit", "sim", "tests/e2e/page_test.py", "--no-install", "--collect-only"])
-def test_a_small_run_installs_nothing(machine: Machine, argument: str) -> None:
-    advice, calls = machine.test(argument)
+@pytest.mark.parametrize(
+    "arguments", ["", "jwt", "unit", "sim", "tests/e2e/page_test.py", "all --no-install", "all --collect-only"]
+)
+def test_a_small_run_installs_nothing(machine: Machine, arguments: str) -> None:
+    advice, calls = machine.test(*arguments.split())
 
     assert not calls
     assert "    scripts/apt-install chromium nginx\n" in advice
 
 
+@pytest.mark.parametrize(
+    ("arguments", "selection"),
+    [
+        ("", "--half=quick EVERYTHING"),
+        ("slow", "--half=slow EVERYTHING"),
+        ("all", "EVERYTHING"),
+        ("changed", "--half=quick --whole=tests/sim/ --whole=tests/e2e/page_test.py EVERYTHING"),
+        ("acl", "--half=quick tests/features/acl tests/unit/server/acl"),
+        ("all jwt", "tests/features/jwt"),
+        ("unit", "--half=quick --whole=tests/unit/ tests/unit"),
+        ("jwt -k slow", "-k slow --half=quick tests/features/jwt"),
+    ],
+)
+def test_the_arguments_select_the_tests(machine: Machine, arguments: str, selection: str) -> None:
+    everything = "tests/fault tests/cluster tests/e2e tests/sim tests/features tests/releases tests/contract tests/unit"
+
+    machine.test(*arguments.split(), CHANGED="tests/sim/\ntests/e2e/page_test.py")
+
+    given = (machine.home / "pytest").read_text().strip().removeprefix("-m pytest ").rpartition("-reorder ")[2]
+    assert given == selection.replace("EVERYTHING", everything)
+
+
+def test_an_unknown_name_is_refused(machine: Machine) -> None:
+    with pytest.raises(AssertionError, match=r'no tests are named "jtw". Choose a feature \(acl jwt\)'):
+        machine.test("jtw")
+
+
 def test_another_user_gets_the_commands(machine: Machine) -> None:
-    advice, calls = machine.test(USER_ID="1000")
+    advice, calls = machine.test("all", USER_ID="1000")
 
     assert not calls
     assert "    sudo scripts/apt-install chromium nginx\n    scripts/consul\n    micromamba create " in advice
@@ -97,26 +131,26 @@ def test_another_user_gets_the_commands(machine: Machine) -> None:
 def test_a_machine_without_apt_gets_the_names(machine: Machine) -> None:
     (machine.home / "bin/apt-get").unlink()
 
-    advice, calls = machine.test()
+    advice, calls = machine.test("all")
 
     assert calls == ["micromamba", "micromamba"]
     assert "packages for: chromium nginx" in advice
 
 
 def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> None:
-    advice, _ = machine.test(UNKNOWN="chromium")
+    advice, _ = machine.test("all", UNKNOWN="chromium")
 
     assert advice.splitlines()[1:] == ["    scripts/apt-install chromium"]
 
 
 def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
-    advice, calls = machine.test(OFFLINE="yes")
+    advice, calls = machine.test("all", OFFLINE="yes")
 
     assert len(advice.splitlines()) == 5
-    assert machine.test(OFFLINE="yes") == (advice, [])
-    assert machine.test("--fail-on-skip", OFFLINE="yes") == (advice, calls)
+    assert machine.test("all", OFFLINE="yes") == (advice, [])
+    assert machine.test("all", "--fail-on-skip", OFFLINE="yes") == (advice, calls)
     os.utime(machine.home / ".cache/caserver/missing-programs", (0, 0))
-    assert machine.test() == ("", calls)
+    assert machine.test("all") == ("", calls)
 
 
 @pytest.mark.parametrize(
@@ -158,6 +192,6 @@ def test_an_unsuitable_python_is_refused(tmp_path: Path, version: str, said: str
 
 
 def test_no_package_of_the_machine_is_removed_or_upgraded(machine: Machine) -> None:
-    machine.test()
+    machine.test("all")
 
     assert {"install", "--no-remove", "--no-upgrade"} <= set((machine.home / "words").read_text().split())

@@ -65,6 +65,7 @@ def problems(agent):
     return [each.value for each in agent.readings() if each.metric == WORKLOAD_PROBLEM]
 
 
+@pytest.mark.slow
 async def test_a_revocation_takes_three_runs_and_three_reports(rig, tmp_path):
     async with rig.running(web=files(tmp_path)):
         await rig.reported(confirmed=True, unchecked=True, path=rig.ca.tags())
@@ -105,6 +106,7 @@ async def test_a_failing_command_shows_in_report_and_metric(rig, tmp_path):
         assert problems(agent) == [False]
 
 
+@pytest.mark.slow
 async def test_a_removed_socket_returns_and_is_a_problem_until_then(rig, tmp_path):
     run = tmp_path / "run"
     async with rig.running(web={"socket": str(run / "web")}, db=files(tmp_path / "db")) as agent:

@@ -46,6 +46,7 @@ async def test_running_agents_need_no_timer_after_a_restart_of_all_servers(fleet
     assert (report["RootIDs"], report["Confirmed"], seconds < 5, web.accepts(thief.leaf)) == ([], 1, True, False)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("level", "is_running"), [(3, True), (4, True), (4, False)])
 async def test_a_restart_after_the_withdrawal_is_no_confirmation(level, is_running):
     async with fleet_of(dev=False, releases=servers(4, 4, level)) as fleet:

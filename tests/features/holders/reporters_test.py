@@ -25,6 +25,7 @@ async def test_a_revocation_counts_the_holders_that_no_check_has_seen(fleet):
     assert (report["Confirmed"], report["Unchecked"], report["Written"]) == (2, 2, 2)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("first", "later", "ends"), [("a", "a", True), ("a", "b", False), ("", "", False)])
 async def test_a_process_ends_only_its_own_former_names(fleet, first, later, ends):
     await fleet.agent("web-1")
@@ -46,6 +47,7 @@ async def test_the_same_run_of_another_host_ends_no_name(fleet):
     assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("is_transient", [False, True])
 @pytest.mark.parametrize("letters", ["1", "10", "0"])
 async def test_an_agent_with_former_names_is_named_when_it_falls_silent(fleet, letters, is_transient):

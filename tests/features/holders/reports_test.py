@@ -93,6 +93,7 @@ async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confir
     assert (report["RootIDs"], report["Written"], int(seconds)) == ([], int(not confirms), waits)
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("other", ["an older agent", "a stolen token", "a deleted host", "a reader of the cache"])
 async def test_a_holder_that_shows_nothing_keeps_the_routine_window(fleet, other):
     await fleet.agent("web-1")
@@ -113,6 +114,7 @@ async def test_a_holder_that_shows_nothing_keeps_the_routine_window(fleet, other
     assert ("Waiting 7 s until services have loaded their new chains." in fleet.told) == bool(report["Unable"])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("obstacle", FAILURES)
 @pytest.mark.parametrize("step", ["rotate", "shorten", "withdraw"])
 async def test_a_failing_host_stops_it_at_each_step_until_the_repair(fleet, step, obstacle):
@@ -147,6 +149,7 @@ async def test_a_stopped_agent_is_named_with_its_last_contact_until_it_is_delete
     assert (await fleet.revoke({}))["RootIDs"] == []
 
 
+@pytest.mark.slow
 async def test_a_stopped_agent_is_no_holder_after_its_leaf_has_expired(fleet):
     await fleet.agent("web-1")
     await fleet.world.clock.advance(72 * 3600)
@@ -154,6 +157,7 @@ async def test_a_stopped_agent_is_no_holder_after_its_leaf_has_expired(fleet):
     assert (await fleet.survey())["Confirmed"] == 0
 
 
+@pytest.mark.slow
 async def test_force_lists_failing_and_silent_holders_without_a_second_wait(fleet):
     thief, healthy, failing, stopped = [await fleet.agent(f"web-{number}") for number in range(1, 5)]
     failing.obstacle, stopped.is_running = "CommandFailed", False
@@ -170,6 +174,7 @@ async def test_force_lists_failing_and_silent_holders_without_a_second_wait(flee
     assert "cut off before, and may accept these stolen leaves, too: web on host web-3" in " ".join(report["Warnings"])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("step", [lambda _: True, is_shortened, is_withdrawn], ids=["rotate", "shorten", "withdraw"])
 async def test_force_gives_a_slow_agent_its_time(fleet, step):
     thief, slow, ends = await fleet.agent("web-1"), await fleet.agent("web-2"), []
@@ -184,6 +189,7 @@ async def test_force_gives_a_slow_agent_its_time(fleet, step):
     assert (report["Behind"], slow.accepts(thief.leaf), 35 < seconds < 37) == ([], False, True)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("due_in", "force"), [(180, False), (30, True)])
 async def test_a_planned_restart_is_waited_for_and_shown(fleet, due_in, force):
     await fleet.agent("web-1")
@@ -200,6 +206,7 @@ async def test_a_planned_restart_is_waited_for_and_shown(fleet, due_in, force):
     assert any("etcd on host etcd-1: exec_roots waits for its time, at 2026-11-23T12:0" in each for each in fleet.told)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lie",
     [
@@ -292,6 +299,7 @@ async def test_a_single_run_counts_as_written_and_is_named_at_the_end(fleet):
     assert (report["RootIDs"], report["Written"]) == ([], 1)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("reports", [True, False])
 async def test_a_holder_that_force_has_just_cut_off_is_not_moving(fleet, reports):
     await fleet.agent("web-1")

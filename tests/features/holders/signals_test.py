@@ -200,6 +200,7 @@ async def test_a_scrape_does_not_wait_for_a_server_that_hangs():
         await settle()
 
 
+@pytest.mark.slow
 async def test_a_moving_holder_is_only_counted_and_a_stopped_one_breaks_with_its_leaf(fleet, run):
     await fleet.agent("web-1")
     seen = fleet.world.clock.now()

@@ -11,6 +11,7 @@ def behind(scene):
     return sum(service["HoldersBehind"] for service in found["Leaves"])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_pod_is_behind_until_its_leaf_is_delivered(is_killed):
     def story(scene):

@@ -54,6 +54,7 @@ def test_months_of_faults_and_changes():
     assert sum(count for name, count in counts.items() if name.startswith("exempt")) < counts["checked: health"] / 10
 
 
+@pytest.mark.quick
 def test_no_honest_host_notices_a_revocation_or_a_later_restore():
     episodes = [Episode(change=each, seconds=0) for each in (changes.revoke_host, changes.restore)]
     report = simulate(Plan(1, [*episodes, Episode(change=changes.revoke_service, seconds=0, quiet=14 * DAY)]))

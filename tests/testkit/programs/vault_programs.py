@@ -2,4 +2,6 @@
 
 import pytest
 
-both_programs = pytest.mark.parametrize("vault_server", ["openbao", "hashicorp"], indirect=True)
+both_programs = pytest.mark.parametrize(
+    "vault_server", ["openbao", pytest.param("hashicorp", marks=pytest.mark.slow)], indirect=True
+)

@@ -167,6 +167,7 @@ def test_only_a_login_of_another_subject_names_another_caller(ca, tmp_path):
         assert log_in("web", 1) == log_in("web", 2) != log_in("db", 3)
 
 
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize("status", [403, 404, 409, 429, 500])
 def test_a_failed_report_is_logged_once_repeated_and_moves_no_server(ca, status, caplog):
     ca.refusals[REPORT], other = Refusal(status, "no"), FakeCA()

@@ -27,6 +27,8 @@ from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import wait_for
 
+pytestmark = pytest.mark.slow
+
 WITHIN = 30.0  # seconds
 HTTP2 = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 TLS = "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext"

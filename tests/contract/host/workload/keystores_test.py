@@ -23,6 +23,7 @@ def java(tmp_path: Path, password: bytes) -> Workload:
     return Workload("java", directory=tmp_path / "java", pkcs12_password_file=tmp_path / "password")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("keytool") is None, reason="keytool is not installed")
 def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
     workload = java(tmp_path, bytes(range(0x20, 0x7F)) + b" \r\n\r\n")

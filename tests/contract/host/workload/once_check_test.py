@@ -68,6 +68,7 @@ async def once(rig, **web):
     return await agent.run_once(settings)
 
 
+@pytest.mark.slow
 async def test_a_program_that_loads_nothing_fails_the_run_although_the_roots_change_meanwhile(rig, program, tmp_path):
     rig.ca.rotate()
     rig.ca.shorten()
@@ -78,6 +79,7 @@ async def test_a_program_that_loads_nothing_fails_the_run_although_the_roots_cha
     assert (await run, rig.ca.reports[-1].services[0].obstacle) == (1, Obstacle.NOT_LOADED)
 
 
+@pytest.mark.slow
 async def test_a_restart_that_has_loaded_no_roots_is_repeated(rig, program, tmp_path):
     web = {**files(tmp_path), "exec_roots": "echo"}
     rig.execute, program.restart_works = program.execute, False
@@ -94,6 +96,7 @@ async def test_files_without_a_command_are_not_checked(rig, program, tmp_path):
     assert not program.was_called.is_set()
 
 
+@pytest.mark.slow
 async def test_a_run_restarts_a_program_only_once(rig, program, tmp_path):
     ran = []
 
@@ -117,6 +120,7 @@ async def test_former_identities_stay_in_the_directory_of_their_service(rig, pro
     assert {each.leaf.service for each in read_given([*tmp_path.glob("*checked*")])} == {"web"}
 
 
+@pytest.mark.slow
 async def test_the_restart_of_another_service_does_not_prevent_a_repetition(rig, program, tmp_path):
     web = {**files(tmp_path), "exec_roots": "echo"}
     rig.execute, program.restart_works = program.execute, False
@@ -129,6 +133,7 @@ async def test_the_restart_of_another_service_does_not_prevent_a_repetition(rig,
     assert await agent.run_once(settings) == 0
 
 
+@pytest.mark.slow
 async def test_a_run_repeats_a_reload_that_has_loaded_nothing(rig, program, tmp_path):
     ran = []
 

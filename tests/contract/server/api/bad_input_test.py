@@ -105,6 +105,7 @@ async def test_an_invalid_request_is_refused_and_changes_nothing(group: str) -> 
             assert state_bytes(world) == before, message
 
 
+@pytest.mark.slow
 async def test_invalid_requests_use_no_lasting_memory() -> None:
     async with unlimited_server() as world:
         sizes = []

@@ -11,6 +11,8 @@ from tests.testkit.processes.cluster import Cluster
 from tests.testkit.seeds import seeded
 from tests.testkit.traffic.fuzz import fuzz
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = 15
 
 

@@ -39,9 +39,14 @@ def programs(*kinds: str) -> tuple[str, ...]:
     return ("openbao", "hashicorp") if "vault" in kinds else ("openbao",)
 
 
+def case(*values: str):
+    """A case is slow if it needs a program that does not come with the Python packages."""
+    return pytest.param(*values, marks=[pytest.mark.slow] if {"pkcs11", "hashicorp"} & {*values} else [])
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "subject" in metafunc.fixturenames:
-        cases = [(kind, each) for kind in KINDS for each in programs(kind)]
+        cases = [case(kind, each) for kind in KINDS for each in programs(kind)]
         metafunc.parametrize(("subject", "vault_server"), cases, indirect=True)
 
 
@@ -227,7 +232,7 @@ async def test_a_later_leader_signs_with_the_same_keys(subject: Subject) -> None
 
 @pytest.mark.parametrize(
     ("old_kind", "new_kind", "vault_server"),
-    [(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)],
+    [case(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)],
     indirect=["vault_server"],
 )
 @pytest.mark.parametrize(("old_key", "new_key"), [(("ec", 256), ("rsa", 2048)), (("rsa", 2048), ("ec", 256))])

@@ -70,6 +70,7 @@ def test_every_release_derives_the_same_ca():
     assert fingerprint(CA) == "bccece4e515aed9d025544f3e254fe7e595d67f5f90ef16f8275ece5f879897c"
 
 
+@pytest.mark.slow
 async def test_three_years_pass_without_an_invalid_certificate():
     clock, keys = ManualClock(), set()
     async with serving(clock, tls__auto=True) as agent:

@@ -65,6 +65,7 @@ class Leader:
         return answer
 
 
+@pytest.mark.slow
 async def test_three_servers_move_their_leaves_without_a_refusal_although_the_leader_changes() -> None:
     services = [f"s{number}" for number in range(400)]
     async with leading_node() as node, asyncio.TaskGroup() as group:

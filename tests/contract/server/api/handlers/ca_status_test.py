@@ -165,6 +165,7 @@ async def test_leaves_can_be_listed_by_root() -> None:
     assert (found["Total"], [each["Service"] for each in found["Leaves"]]) == (2, ["db"])
 
 
+@pytest.mark.slow
 async def test_a_full_ledger_says_that_leaves_are_missing() -> None:
     async with running(dev=False) as world:
         most = world.log.state.ledger.leaves_max

@@ -51,6 +51,7 @@ async def test_a_token_reads_the_metrics_without_a_leader(down_deny: bool) -> No
         assert (await world.fetch("GET", METRICS)).status == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["n1", "n2"])
 async def test_a_distrusted_root_is_a_problem_until_it_is_withdrawn(
     node: str, capsys: pytest.CaptureFixture[str]

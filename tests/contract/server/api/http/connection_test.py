@@ -108,6 +108,7 @@ LARGE_HEAD = request("/v1/status/live", *(f"X-Field: {'x' * 4000}",) * 7, method
 SMALL_CHUNKS = b"1\r\nx\r\n" * 1000
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("lines", "endless"), [(LONG, b"x" * 4000), (CHUNKED, SMALL_CHUNKS)], ids=["length", "small chunks"]
 )
@@ -120,6 +121,7 @@ async def test_a_delayed_request_holds_little_memory(lines: tuple[str, ...], end
         assert await traced(world, request(SIGN, *lines), endless) < SHARE
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("endless", "size"), [(LIVE * 30, 1000 * KIB), (LARGE_HEAD, 2000 * KIB)], ids=["many", "large"]
 )

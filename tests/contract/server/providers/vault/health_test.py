@@ -19,7 +19,7 @@ from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of, with_vault
 from tests.testkit.programs.vault_programs import both_programs
 
-pytestmark = both_programs
+pytestmark = [both_programs, pytest.mark.slow]
 
 EVERYTHING = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }\n'
 WITHIN = 30.0  # seconds; tokens of a few seconds are waited for

@@ -16,6 +16,8 @@ from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import why_not
 
+pytestmark = pytest.mark.slow
+
 
 def sign_into(server, path, company, *above, **terms):
     """Create an intermediate in Vault, and make it the default issuer."""

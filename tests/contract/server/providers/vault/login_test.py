@@ -27,7 +27,7 @@ from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.in_process import SteppedClock
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
-pytestmark = both_programs
+pytestmark = [both_programs, pytest.mark.slow]
 
 EVERYTHING = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }\n'
 NOTHING = 'path "nothing" { capabilities = ["read"] }'

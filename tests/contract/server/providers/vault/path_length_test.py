@@ -17,6 +17,8 @@ from tests.testkit.programs.vault import VaultLab
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, split_chain
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
 @pytest.mark.parametrize("successor", ["generated", "of openssl"])

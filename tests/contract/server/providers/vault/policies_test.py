@@ -21,6 +21,8 @@ from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import CLUSTER_ID
 
+pytestmark = pytest.mark.slow
+
 DIRECTORY = Path(__file__).resolve().parents[5] / "deploy" / "vault"
 POLICIES: Mapping[str, tuple[str, ...]] = {
     mode: tuple(

@@ -50,6 +50,8 @@ from tests.testkit.rigs.nodes import (
 )
 from tests.testkit.traffic.handshake import Proxy, shake
 
+pytestmark = pytest.mark.slow
+
 WITHIN = 60.0  # seconds of real time
 UNLIMITED = {"CSRMaxPerSecond": 0}
 

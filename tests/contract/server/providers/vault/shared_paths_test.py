@@ -27,6 +27,8 @@ from tests.testkit.rigs.assembled import assembled
 from tests.testkit.rigs.in_process import SteppedClock
 from tests.testkit.rigs.nodes import CLUSTER_ID, KEYRING, csr_for
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def started(lab, config):

@@ -49,6 +49,7 @@ def test_the_recording_applies_every_command_of_its_level(level):
     assert applied | {"RaiseLevel"} == {each.__name__ for each in get_args(Command) if each.level <= level}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("file", "old", "new", "shapes", "behaviour"),
     [

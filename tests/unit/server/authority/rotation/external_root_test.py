@@ -262,6 +262,7 @@ async def test_dns_names_must_fit_every_certificate_of_the_chain(node, company):
     assert await refusals(node) == []
 
 
+@pytest.mark.slow
 async def test_people_are_asked_months_before_the_chain_ends_and_no_leaf_outlives_it(node, company):
     issuing = company.below(days=365)
     await install(node, issuing, company.pem, days=900)
@@ -289,6 +290,7 @@ async def test_an_expired_intermediate_does_not_prevent_a_generated_root(node, c
     assert active(node).pem != company.pem
 
 
+@pytest.mark.slow
 async def test_auto_rotate_leaves_the_company_root_alone(node, company):
     await node.configure({"AutoRotate": True, "RotationPeriod": "200h"})
     await install(node, company)
@@ -334,6 +336,7 @@ async def test_without_room_the_answers_say_what_the_company_must_do(node, compa
     assert await refusals(node) == []
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("history", ["next root", "two rotations", "one rotation"])
 async def test_a_listed_root_can_always_return(node, company, history):
     await install(node, company, pathlen=2)

@@ -125,6 +125,7 @@ async def assert_accepted(node: Node, chance: random.Random, behind: set[RootID]
     assert {why_not(leaf, root.pem, now) for root in trusted for leaf in leaves} <= {None}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("seed", range(RUNS))
 async def test_a_change_does_what_its_plan_said(seed: int) -> None:
     chance, clock = random.Random(seeded(seed)), ManualClock()

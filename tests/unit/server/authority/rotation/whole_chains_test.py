@@ -98,6 +98,7 @@ async def mesh() -> AsyncIterator[Mesh]:
         yield Mesh(node)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     "story",
     [
@@ -252,6 +253,7 @@ async def set_clock(mesh: Mesh, days: int) -> None:
     await mesh.node.clock.advance(HOUR + 100)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("story", ["undo", "undo rotate", "force"])
 @pytest.mark.parametrize("meanwhile", ["72h", "rotate"])
 async def test_commands_repair_a_year_ahead(mesh: Mesh, story: str, meanwhile: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
@@ -69,6 +70,7 @@ def test_an_hour_that_was_removed_and_filled_again_is_counted_anew():
     assert set(followed(before, after).by_name) == {"web"}
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.data())
 def test_following_equals_counting_anew(data: st.DataObject):

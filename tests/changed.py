@@ -1,0 +1,140 @@
+"""Finds the slow tests for the files that differ from the upstream branch. ``scripts/test changed`` runs them.
+
+``python -m tests.changed`` prints their paths. It also names the trials that are too long for any test.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterable
+from fnmatch import fnmatch
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+
+_CLUSTERS = "sim/*_test.py"
+_MESH = "sim/mesh/*_test.py"
+_PODS = "sim/mesh/pods features/pods cluster/signer*"
+_PARTNERS = "sim/mesh/partners features/federation features/jwt e2e/federation* e2e/jwt*"
+_REVOCATION = f"{_MESH} features/revocation features/holders cluster/holders* e2e/revocation* fault/drill*"
+_VAULT = "contract/server/providers */vault_*"
+_HSM = "contract/server/providers/*_test.py features/hsm sim/hsm* */hsm_*"
+_RELEASES = "cluster/upgrade* cluster/former_release* cluster/release_samples*"
+_BACKUPS = "cluster/backups* cluster/snapshot* cluster/from_snapshot* fault/restore*"
+_SECRET = "cluster/keyring* cluster/erasure* fault/stolen_server*"
+
+# Changed files -> slow tests below ``tests/``. Every row that matches counts. A source file also selects the folders of
+# ``unit`` and ``contract`` that mirror its own.
+TESTS = {
+    "caserver/server/raft/*": (
+        f"{_CLUSTERS} cluster/raft* cluster/streams* cluster/*_servers* cluster/recover* cluster/stale_name* "
+        "fault/raft* fault/recover* fault/disk* fault/leader* fault/wiped* fault/torture*"
+    ),
+    "caserver/server/state/*": _CLUSTERS,
+    "caserver/server/state/stored/* caserver/server/state/machine/* caserver/server/operations/*": _RELEASES,
+    "caserver/server/state/views/* caserver/server/node/re* caserver/cli/ca/revoke.py": _REVOCATION,
+    "caserver/server/authority/*": f"{_CLUSTERS} fault/authority* cluster/clock* cluster/denial* cluster/pruning*",
+    "caserver/server/authority/rotation/*": (
+        f"{_MESH} cluster/trust* fault/rotation* fault/company_root* fault/soak* e2e/story* e2e/outdated_roots*"
+    ),
+    "caserver/server/authority/rotation/revocation*": _REVOCATION,
+    "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
+    "caserver/server/authority/grants/*": "features/grants",
+    "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py": f"{_SECRET} {_RELEASES}",
+    "caserver/server/providers/vault/* deploy/vault/*": _VAULT,
+    "caserver/server/providers/pkcs11/* caserver/server/authority/key_reach.py": _HSM,
+    "caserver/server/providers/*": "contract/server/providers/providers*",
+    "caserver/server/api/*": "contract/server/api cluster/edge* cluster/ca_status* e2e/stock_consul* e2e/reverse_proxy*",
+    "caserver/server/node/*": f"{_CLUSTERS} cluster/busy* cluster/nodes* fault/leader*",
+    "caserver/server/daemon/* caserver/server/config/*": "cluster/saved_files* cluster/chosen_domain* fault/stop*",
+    "caserver/server/audit/*": "cluster/audit*",
+    "caserver/server/imports/*": "*/from_consul* cluster/release_samples*",
+    "caserver/server/ui/*": "e2e/page*",
+    "caserver/*backup* caserver/*snapshot* caserver/*restor*": _BACKUPS,
+    "caserver/*federation* caserver/*partner* caserver/*jwt* caserver/*bundle*": _PARTNERS,
+    "caserver/host/signer/* caserver/*pod*": _PODS,
+    "caserver/host/workload/*": f"{_MESH} features/holders cluster/workload* cluster/join* fault/mesh* e2e/check* e2e/examples*",
+    "caserver/client/*": f"{_MESH} cluster/workload* e2e/python_examples* e2e/fortnight*",
+    "caserver/pki/*": f"{_MESH} fault/company_root* e2e/fortnight*",
+    "caserver/cli/*": "cluster/manual* cluster/doctor* e2e/story*",
+    "caserver/cli/*init* caserver/cli/*install* caserver/cli/machine.py deploy/*.service": "e2e/production* e2e/packages*",
+    "caserver/common/*": "cluster/edge* cluster/saved_files* fault/descriptors*",
+    "caserver/__*__.py caserver/*/__init__.py caserver/errors.py caserver/former.py": _RELEASES,
+    "caserver/docs/*": "cluster/manual* cluster/runbooks*",
+    "caserver/docs/runbooks/* deploy/monitoring/*": "fault/drill* contract/project/monitoring*",
+    "deploy/examples/*": "e2e/examples* e2e/python_examples*",
+    "deploy/* configs/* scripts/*": "contract/project",
+    "scripts/bench*": "e2e/bench* unit/scripts",
+    "scripts/package* pyproject.toml *.lock": "e2e/packages* contract/project",
+}
+# Changed files -> a trial that takes too long, or needs too much, for the tests.
+TRIALS = {
+    "deploy/Dockerfile deploy/compose* deploy/kubernetes/*": "scripts/kube",
+    "caserver/server/api/http/*": "scripts/fuzz http",
+    "caserver/common/settings/document.py": "scripts/fuzz hcl",
+    "caserver/server/acl/selector.py": "scripts/fuzz selector",
+    "caserver/server/node/archive.py caserver/server/node/unpacking.py": "scripts/fuzz archive",
+    "caserver/server/imports/consul/*": "scripts/fuzz consul",
+}
+
+
+def changed_files(root: Path = ROOT) -> set[str]:
+    """Return the files that differ from the upstream branch, or from ``main``: committed, edited or new."""
+
+    def git(*words: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(["git", "-C", root, *words], capture_output=True, text=True, check=False)
+
+    bases = (git("merge-base", "HEAD", each).stdout.strip() for each in ("@{upstream}", "main", "HEAD"))
+    base = next(filter(None, bases), None)
+    if base is None:
+        raise SystemExit("scripts/test changed needs a clone with a commit; run scripts/test all instead")
+    edited = git("diff", "-z", "--name-only", "--no-renames", base).stdout
+    new = git("ls-files", "-z", "--others", "--exclude-standard").stdout
+    return set(filter(None, (edited + new).split("\0")))
+
+
+def matching(table: dict[str, str], file: str) -> list[str]:
+    """Return the values of the rows that match a file."""
+    return [value for patterns, value in table.items() if any(fnmatch(file, each) for each in patterns.split())]
+
+
+def slow_tests(files: Iterable[str]) -> list[str]:
+    """Return the files and folders whose slow tests a change of ``files`` needs. The path of a folder ends with a slash."""
+    found: set[Path] = set()
+    helpers = set()
+    for file in files:
+        for patterns in matching(TESTS, file):
+            found.update(path for each in patterns.split() for path in (ROOT / "tests").glob(each))
+        top, _, below = file.partition("/")
+        if top == "caserver":
+            for tier in ("unit", "contract"):
+                found.update((ROOT / "tests" / tier / below).parent.glob("*_test.py"))
+        elif top == "tests":
+            helpers.add(ROOT / file)
+    tests = (each for each in found | _with_importers(helpers) if each.is_dir() or each.name.endswith("_test.py"))
+    return sorted(f"{each.relative_to(ROOT)}{'/' * each.is_dir()}" for each in tests if each.exists())
+
+
+def _with_importers(files: set[Path]) -> set[Path]:
+    """Add the files of ``tests/`` that import one of ``files``, also through others."""
+    imported = {path: _imported(path) for path in (ROOT / "tests").rglob("*.py")} if files else {}
+    while more := {path for path, used in imported.items() if used & files} - files:
+        files = files | more
+    return files
+
+
+def _imported(path: Path) -> set[Path]:
+    found = set()
+    for module, names in re.findall(r"^ *from (tests[\w.]*) import (\([^)]*|.*)", path.read_text(), re.MULTILINE):
+        place = ROOT / module.replace(".", "/")
+        found |= {place.with_suffix(".py"), *(place / f"{name}.py" for name in re.findall(r"\w+", names))}
+    return found
+
+
+if __name__ == "__main__":
+    changed = changed_files()
+    for trial in sorted({each for file in changed for each in matching(TRIALS, file)}):
+        sys.stderr.write(f"==> your changes also need this trial, which no test runs: {trial}\n")
+    sys.stdout.writelines(f"{each}\n" for each in slow_tests(changed))
