@@ -1,6 +1,6 @@
-"""The decisions in a state: everything except the traces of traffic, and the leader's work in progress.
+"""The decisions in a state. A new backup is due when they change.
 
-A new member of the state counts as a decision, unless it is named here.
+Leaves, logins, request IDs and the leader's work in progress are no decisions. A new member of the state counts as a decision, unless it is named here.
 """
 
 from __future__ import annotations

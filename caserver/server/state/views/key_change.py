@@ -21,7 +21,7 @@ class KeyVerdict(Struct, frozen=True):
     """One key and its uses."""
 
     key_id: str
-    seals: tuple[str, ...]  # names as in ``state.machine.sealing``
+    seals: tuple[str, ...]  # names as in ``state.machine.members``
     needed: tuple[str, ...]  # reasons why it must stay; empty: it can be removed
 
 
@@ -121,26 +121,53 @@ def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0, partne
 
     ``hosts`` and ``partners`` may lack the new CA of HTTPS.
     """
-    held = [report.held for report in status.nodes.values() if report is not None]
-    keys = dict.fromkeys(key for each in held for key in each)
-    if len(keys) < 2:  # noqa: PLR2004
+    held = {name: report.held for name, report in status.nodes.items() if report is not None}
+    keys = list(dict.fromkeys(key for each in held.values() for key in each))
+    if len(keys) <= 1:
         return ""
-    target = next((key for key in keys if history.is_new(key)), (*history.held, *keys)[0])
+    target = _target_key(keys, history)
+    # No server may seal with the new key before every server can open its values.
     if lacking := _without(target, status.nodes):
         return f"Round 1 of 3: {lacking}."
-    firsts = {name: report.held for name, report in status.nodes.items() if report is not None}
-    if behind := [name for name, each in firsts.items() if each[0] != target]:
-        doubt = " If it is a former secret, remove it instead." if len(behind) == len(firsts) else ""
-        return (
-            f"Round 2 of 3: give clients both CAs of HTTPS. Then move the secret of key {target} to the first line on "
-            f"{', '.join(behind)}, and reload.{doubt}"
-        )
-    if needed := [each for each in status.keys if each.key_id != target and each.needed]:
-        return f"Wait a few seconds: key {needed[0].key_id} is still needed, because {needed[0].needed[0]}."
-    lag = [f"the hosts that may lack the new CA of HTTPS ({hosts})"] if hosts else []
-    lag += [f"the partners {', '.join(partners)} to confirm the new secret"] if partners else []
-    wait = f"wait for {', and for '.join(lag)}. Then " if lag else ""
-    names = ", ".join(name for name, each in firsts.items() if len(each) > 1)
+    return _second_round(target, held) or _resealing_wait(target, status) or _third_round(target, held, hosts, partners)
+
+
+def _target_key(keys: Sequence[str], history: KeyHistory) -> str:
+    """Return the key that the change leads to: a key that has never sealed here, or otherwise the current key."""
+    new = (key for key in keys if history.is_new(key))
+    return next(new, (*history.held, *keys)[0])
+
+
+def _second_round(target: str, held: Mapping[str, tuple[str, ...]]) -> str:
+    """Return the step that makes every server seal with the new key; empty if all do."""
+    behind = [name for name, keys in held.items() if keys[0] != target]
+    if not behind:
+        return ""
+    # If no server seals with the key, it may also be a former key that this server does not remember.
+    doubt = " If it is a former secret, remove it instead." if len(behind) == len(held) else ""
+    return (
+        f"Round 2 of 3: give clients both CAs of HTTPS. Then move the secret of key {target} to the first line on "
+        f"{', '.join(behind)}, and reload.{doubt}"
+    )
+
+
+def _resealing_wait(target: str, status: KeyringStatus) -> str:
+    """Return why a former key must stay; empty if none must. Without the key, a server could not read its own data."""
+    for key in status.keys:
+        if key.key_id != target and key.needed:
+            return f"Wait a few seconds: key {key.key_id} is still needed, because {key.needed[0]}."
+    return ""
+
+
+def _third_round(target: str, held: Mapping[str, tuple[str, ...]], hosts: int, partners: Sequence[str]) -> str:
+    """Return the step that removes the former keys. It cuts off hosts and partners that lack the new CA of HTTPS."""
+    awaited = []
+    if hosts:
+        awaited.append(f"the hosts that may lack the new CA of HTTPS ({hosts})")
+    if partners:
+        awaited.append(f"the partners {', '.join(partners)} to confirm the new secret")
+    wait = f"wait for {', and for '.join(awaited)}. Then " if awaited else ""
+    names = ", ".join(name for name, keys in held.items() if len(keys) > 1)
     return f"Round 3 of 3: {wait}keep only the secret of key {target} on {names}, and reload."
 
 

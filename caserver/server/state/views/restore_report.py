@@ -157,33 +157,55 @@ def _bundle_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
         yield "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys"
 
 
-def _warnings(
-    before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
-) -> Iterator[str]:
-    yield from _other_ca(before, after)
-    if not is_own or before.cluster_id != snapshot.cluster_id or before.index < snapshot.index:
+def _memory_warnings(before: CAState, snapshot: CAState, *, is_own: bool) -> Iterator[str]:
+    """Warn if the cluster cannot know all removals since the snapshot, so that removed objects may return."""
+    knows_later_removals = is_own and before.cluster_id == snapshot.cluster_id and before.index >= snapshot.index
+    if not knows_later_removals:
         yield UNKNOWN_PAST
     elif snapshot.level < REMOVALS_LEVEL:
         yield (
             "withdrawn roots, deleted hosts and used join tokens can return: the cluster remembers only those "
             "from after `caserver operator upgrade finish`"
         )
+
+
+def _kept_roots_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
+    """Give the reason if the restore does not take the roots of the snapshot."""
     if before.level >= REMOVALS_LEVEL and predates_removal(snapshot, before):
-        stored = [each.configuration and each.configuration.stored for each in (snapshot, after)]
-        kept = "roots" if stored[0] == stored[1] else "roots and CA configuration"
+        saved, restored = (each.configuration and each.configuration.stored for each in (snapshot, after))
+        kept = "roots" if saved == restored else "roots and CA configuration"
         yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
     elif predates_intermediate(snapshot, before):
         yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
     elif predates_destruction(snapshot, before):
         yield "the key of the snapshot's root is destroyed, so the cluster keeps its present roots and CA configuration"
-    yield from _device_warnings(before, after)
+
+
+def _lost_key_warnings(before: CAState, after: CAState) -> Iterator[str]:
+    """Warn of each key below an external root that the restore erases. A new signature may take weeks."""
     for root in before.roots:
-        if root.own and root.below and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
+        is_external = root.own and bool(root.below)
+        if is_external and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
-    yield from _grant_warnings(before, snapshot, after)
-    yield from _bundle_warnings(snapshot, after)
+
+
+def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[str]:
+    """Warn if running services depend on a root or host that the restore removes."""
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield "proxies may reject leaves under a root that vanishes, until their services have new ones"
     if "host" in vanishing:
         yield "a host that vanishes gets no new leaf until it joins with a new join token"
+
+
+def _warnings(
+    before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
+) -> Iterator[str]:
+    yield from _other_ca(before, after)
+    yield from _memory_warnings(before, snapshot, is_own=is_own)
+    yield from _kept_roots_warnings(before, snapshot, after)
+    yield from _device_warnings(before, after)
+    yield from _lost_key_warnings(before, after)
+    yield from _grant_warnings(before, snapshot, after)
+    yield from _bundle_warnings(snapshot, after)
+    yield from _outage_warnings(changes)
