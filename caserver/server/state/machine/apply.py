@@ -31,12 +31,14 @@ from caserver.server.state.machine.grants_apply import (
 )
 from caserver.server.state.machine.jwt_apply import add_jwt_keys, set_jwt_settings
 from caserver.server.state.machine.ledger import expired, hour_is_over, record, with_serials, without, without_roots
+from caserver.server.state.machine.pending_key import pending_after
 from caserver.server.state.machine.removals import bar_roots, readmit_roots, remember_chain
 from caserver.server.state.machine.request_ids import recent, refuse_duplicate, with_request
 from caserver.server.state.machine.restore_apply import apply_restore
 from caserver.server.state.machine.revocation import after_return, begin_revocation, end_revocation
 from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
-from caserver.server.state.machine.trust_apply import apply_trust, distrusted, pending_after, without_other_keys
+from caserver.server.state.machine.theft import Theft
+from caserver.server.state.machine.trust_apply import after_theft, apply_trust
 from caserver.server.state.stored.commands import (
     AbortChange,
     ACLCommand,
@@ -156,7 +158,8 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
     if refusal is not None or change is None or configuration is None:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
-    state = without_other_keys(state) if change.distrusts else state
+    if change.distrusts:
+        state = after_theft(state, Theft(change.distrusts, command.at, rotates=True))
     state = after_return(readmit_roots(state, change.readmits or ()), change.readmits or ())
     state = remember_chain(state, command.root, command.root.below or ())
     return replace(
@@ -469,7 +472,6 @@ def _with_root(roots: tuple[CARoot, ...], changed: CARoot) -> tuple[CARoot, ...]
 def _with_active(state: CAState, command: ActivateRoot, change: Change, index: Index) -> tuple[CARoot, ...]:
     """Return all roots after a rotation, sorted by ID. All get the new index, as in Consul."""
     known = state.root(command.root.id)
-    listed = [distrusted(root, command.at) if root.id == change.distrusts else root for root in state.roots]
     others = [
         replace(
             root,
@@ -477,7 +479,7 @@ def _with_active(state: CAState, command: ActivateRoot, change: Change, index: I
             rotated_out_at=command.at if root.rotated_out_at is None else root.rotated_out_at,
             modify_index=index,
         )
-        for root in listed
+        for root in state.roots
         if root.id != command.root.id
     ]
     return tuple(sorted([*others, _activated(command, known, change, index)], key=lambda root: root.id))

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import assert_never
 
 from immutables import Map
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.commands import (
     AddPartner,
     PartnerCommand,
@@ -18,7 +19,6 @@ from caserver.server.state.stored.commands import (
     SetPartnerServices,
 )
 from caserver.server.state.stored.federation import PARTNERS_MAX, BundleSequence, Federation, Partner
-from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
@@ -106,26 +106,35 @@ def bundles_version(state: CAState) -> str:
     return f"{state.sequence.base if state.sequence else 0}-{max(indexes)}" if indexes else ""
 
 
-def with_restored_federation(state: CAState, restored: CAState, now: int) -> CAState:
-    """Return ``restored`` with the partners of the same CA, and those of the snapshot that neither state has removed."""
-    if state.level < FEDERATION_LEVEL:
-        return restored
-    restored = replace(restored, sequence=BundleSequence(_base(now, state, restored), is_due=not now))
-    if not (state.federation or restored.federation):
-        return restored
-    ours, theirs = state.federation or Federation(), restored.federation or Federation()
-    removed = {each: max(at, theirs.removed.get(each, 0)) for each, at in {**theirs.removed, **ours.removed}.items()}
-    present = partners_of(state) if state.cluster_id == restored.cluster_id else []
+def restored_sequence(restore: RestoreInputs) -> BundleSequence:
+    """Put the sequence number above those of both states. Partners refuse a bundle with a lower number."""
+    return BundleSequence(_base(restore.now, restore.cluster, restore.snapshot), is_due=not restore.now)
+
+
+def restored_federation(restore: RestoreInputs) -> Federation | UnsetType:
+    """Return the present partners of the same CA, and those of the snapshot. A removed partner is not trusted again."""
+    cluster, snapshot = restore.cluster, restore.snapshot
+    if not (cluster.federation or snapshot.federation):
+        return UNSET
+    removed = dict((snapshot.federation or Federation()).removed)
+    for domain, at in (cluster.federation or Federation()).removed.items():
+        removed[domain] = max(at, removed.get(domain, 0))
+    present = partners_of(cluster) if restore.is_same_ca else []
+    saved = [replace(each, is_from_backup=True) for each in partners_of(snapshot)]
     partners = dict[str, Partner]()
-    for each in (*present, *(replace(each, is_from_backup=True) for each in partners_of(restored))):
-        is_allowed = each.added_at > removed.get(each.trust_domain, 0) and each.trust_domain != restored.trust_domain
-        if is_allowed and len(partners) < PARTNERS_MAX:
+    for each in (*present, *saved):  # a present partner wins, because its bundle is newer
+        is_removed = each.added_at <= removed.get(each.trust_domain, 0)
+        is_own = each.trust_domain == snapshot.trust_domain  # its roots could sign the identities of this cluster
+        if not (is_removed or is_own) and len(partners) < PARTNERS_MAX:
             partners.setdefault(each.trust_domain, each)
-    return replace(restored, federation=Federation(Map(partners), _latest(removed), restored.index))
+    return Federation(Map(partners), _latest(removed), restore.index)
 
 
 def without_reports(state: CAState) -> CAState:
-    """Return the state without the parts that change although no operator and no key does."""
+    """Return the state without the sequence number of the bundle, and without the confirmations of partners.
+
+    The leader updates both by itself. Such an update is no decision of an operator, and needs no new backup.
+    """
     if not state.federation:
         return replace(state, sequence=UNSET)
     partners = {

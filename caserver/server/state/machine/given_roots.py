@@ -52,7 +52,7 @@ def has_returned(root: BarredRoot, given: Mapping[RootID, GivenRoot]) -> bool:
 
 
 def spent_certificates(state: CAState) -> set[str]:
-    """Return the certificates from before the return of their roots."""
+    """Return the certificates that were below a withdrawn root when a rotation returned to that root."""
     return {pem for each in stored_given(state) for pem in each.spent}
 
 

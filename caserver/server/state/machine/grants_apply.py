@@ -6,18 +6,18 @@ the reason; ``apply`` checks it again, because two requests can be decided at th
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
 from immutables import Map
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.pki.dns_names import template_of
 from caserver.server.state.machine.claims import NO_GRANT, Owned, all_claims, grants_of
 from caserver.server.state.machine.ledger import without
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
-from caserver.server.state.stored.acl import with_hosts
+from caserver.server.state.machine.restore_inputs import RestoreInputs
+from caserver.server.state.stored.acl import ACLState, with_hosts
 from caserver.server.state.stored.commands import RenewService, SetServiceGrant
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL
 from caserver.server.state.stored.login import Claim, Host
@@ -92,37 +92,70 @@ def without_expired_names(state: CAState, now: int) -> CAState:
     return replace(state, grants=replace(grants, freed=without(grants.freed, over))) if over else state
 
 
-def with_restored_grants(state: CAState, restored: CAState) -> CAState:
-    """Return ``restored``, in which the services of this CA keep their present grants, as its hosts do.
+class _PresentNames:
+    """Decides which claims of a snapshot return. A restore must not give a second owner leaves with the same name."""
 
-    Clients may depend on those names by now. Other grants of the snapshot return, without names that others have got.
-    """
-    ours, theirs = grants_of(state), grants_of(restored)
-    if not (state.grants and state.cluster_id == restored.cluster_id):
-        return replace(restored, grants=restored.grants and replace(theirs, index=restored.index))
-    present = {(claim, host.id if host else "") for claim, host in all_claims(state)}
-    taken, freed_by = {claim.name for claim, _ in present}, Counter(name for name, _ in ours.freed)
-    domains = state.configuration.stored.effective.leaf_domains if state.configuration else ()
+    def __init__(self, cluster: CAState) -> None:
+        self._claims = {(claim, host.id if host else "") for claim, host in all_claims(cluster)}
+        self._taken = {claim.name for claim, _ in self._claims}
+        self._domains = cluster.configuration.stored.effective.leaf_domains if cluster.configuration else ()
+        self._former_owners: dict[str, set[str]] = {}  # name -> services whose valid leaves may still have it
+        for name, service in grants_of(cluster).freed:
+            self._former_owners.setdefault(name, set()).add(service)
 
-    def is_free(claim: Claim) -> bool:
-        label, _, domain = claim.name.partition(".")
-        if label != claim.service and (domain in domains or template_of(domain) in freed_by):
+    def allowed(self, claims: Iterable[Claim], host_id: str) -> tuple[Claim, ...]:
+        """Return the claims that their owner still has, or whose names are free. ``host_id`` is empty for a service."""
+        return tuple(each for each in claims if (each, host_id) in self._claims or self._is_free(each))
+
+    def _is_free(self, claim: Claim) -> bool:
+        if claim.name in self._taken:
             return False
-        return claim.name not in taken and freed_by[claim.name] == ((claim.name, claim.service) in ours.freed)
+        # LeafDNSNames gives each service the name SERVICE.DOMAIN. Earlier leaves keep it after the domain is removed.
+        label, _, domain = claim.name.partition(".")
+        is_from_template = domain in self._domains or template_of(domain) in self._former_owners
+        if is_from_template and label != claim.service:
+            return False
+        return self._former_owners.get(claim.name, set()) <= {claim.service}
 
-    def kept(claims: Iterable[Claim], host_id: str) -> tuple[Claim, ...]:
-        return tuple(each for each in claims if (each, host_id) in present or is_free(each))
 
-    returned = {service: replace(each, claims=kept(each.claims, "")) for service, each in theirs.services.items()}
-    services = Map({service: each for service, each in returned.items() if each != NO_GRANT}).update(ours.services)
-    hosts = [each for each in restored.acl.hosts.values() if each.claims and kept(each.claims, each.id) != each.claims]
-    acl = with_hosts(
-        restored.acl, [replace(each, claims=kept(each.claims or (), each.id) or UNSET) for each in hosts], hosts
+def _keeps_grants(restore: RestoreInputs) -> bool:
+    """Return whether the cluster has granted names under the restored CA. Clients may depend on those names by now."""
+    return bool(restore.cluster.grants) and restore.is_same_ca
+
+
+def without_taken_names(acl: ACLState, restore: RestoreInputs) -> ACLState:
+    """Return the restored ``acl``, in which no host has a name that the cluster has given to another owner."""
+    if not _keeps_grants(restore):
+        return acl
+    names = _PresentNames(restore.cluster)
+    new, gone = [], []
+    for host in acl.hosts.values():
+        if host.claims and (allowed := names.allowed(host.claims, host.id)) != host.claims:
+            new.append(replace(host, claims=allowed or UNSET))
+            gone.append(host)
+    return with_hosts(acl, new, gone)
+
+
+def restored_grants(restore: RestoreInputs) -> Grants | UnsetType:
+    """Keep the present grants of the same CA. Other grants of the snapshot return, without names that others have got."""
+    cluster, snapshot = restore.cluster, restore.snapshot
+    present, saved = grants_of(cluster), grants_of(snapshot)
+    if not _keeps_grants(restore):
+        return replace(saved, index=restore.index) if snapshot.grants else UNSET
+    names = _PresentNames(cluster)
+    returning = {}
+    for service, grant in saved.services.items():
+        allowed = replace(grant, claims=names.allowed(grant.claims, ""))
+        if allowed != NO_GRANT:
+            returning[service] = allowed
+    # A host that the restore removes still has valid leaves with its names.
+    ended = [claim for claim, host in all_claims(cluster) if host and restore.result.acl.host(host.id) is None]
+    return Grants(
+        services=Map(returning).update(present.services),
+        renewals=_latest(saved.renewals.update(present.renewals)),
+        freed=saved.freed.update(with_ended(cluster, ended, restore.index).freed),
+        index=restore.index,
     )
-    lost = [claim for claim, host in all_claims(state) if host and acl.host(host.id) is None]
-    freed = theirs.freed.update(with_ended(state, lost, restored.index).freed)
-    grants = Grants(services, _latest(theirs.renewals.update(ours.renewals)), freed, restored.index)
-    return replace(restored, acl=acl, grants=grants)
 
 
 def with_ended(state: CAState, ended: Iterable[Claim], index: Index) -> Grants:

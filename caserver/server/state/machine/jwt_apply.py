@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.commands import AddJWTKeys, SetJWTSettings
 from caserver.server.state.stored.jwt_issuer import TTL_MAX, JWTIssuer, RetiredKey
 from caserver.server.state.stored.model import CAState, RequestRecord
@@ -52,17 +53,21 @@ def add_jwt_keys(state: CAState, command: AddJWTKeys) -> Step:
 
 
 def without_jwt_keys(state: CAState) -> CAState:
-    """End all keys, as part of the next command: they lay beside a compromised one. The leader then makes new ones."""
+    """Erase all keys, because the thief of a root key may have them, too. The leader then makes new ones.
+
+    This is a part of another command, which raises the index of the state.
+    """
     if not (state.jwt and state.jwt.keys):
         return state
     return replace(_published(state, JWTIssuer(state.jwt.settings)), index=state.index)
 
 
-def with_restored_issuer(state: CAState, restored: CAState) -> CAState:
-    """Keep the issuer of the same CA. A backup gives only its settings, so no restore brings a key back."""
-    if state.jwt and state.cluster_id == restored.cluster_id:
-        return replace(restored, jwt=state.jwt)
-    return replace(restored, jwt=JWTIssuer(restored.jwt.settings, index=restored.index) if restored.jwt else UNSET)
+def restored_issuer(restore: RestoreInputs) -> JWTIssuer | UnsetType:
+    """Keep the issuer of the same CA. A backup gives only its settings, so no restore brings an erased key back."""
+    if restore.cluster.jwt and restore.is_same_ca:
+        return restore.cluster.jwt
+    saved = restore.snapshot.jwt
+    return JWTIssuer(saved.settings, index=restore.index) if saved else UNSET
 
 
 def _published(state: CAState, issuer: JWTIssuer) -> CAState:

@@ -1,27 +1,39 @@
 """The memory of removed roots and hosts, which keeps them from coming back. Pure functions for ``apply``.
 
-The memory exists from cluster level 2 on. A restore merges that of the cluster with that of the snapshot.
+The memory exists from cluster level 2 on. A restore merges that of the cluster with that of the snapshot. ``KINDS``, at
+the end of this file, has one row for each kind of removal: its limit, and its rule for that merge.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from heapq import nsmallest
+from typing import Any, TypeVar
 
 from immutables import Map
-from msgspec import UNSET
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
 from caserver.server.state.machine.given_roots import given_roots, has_returned, spent_certificates, united
 from caserver.server.state.machine.ledger import without
+from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, Token
 from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import HOUR, BarredRoot, CARoot, CAState, GivenRoot, Removals, RootID
 
-ROOTS_MAX, HOSTS_MAX, INITIAL_TOKENS_MAX, INTERMEDIATES_MAX, KEYS_MAX = 256, 10_000, 100, 100, 100
-REVOKED_TOKENS_MAX, LEAF_KEYS_MAX = 10_000, 50_000
-ROOTS_LEVEL, OLD_ROOTS_MAX = 3, 10_000
+T = TypeVar("T")
+K = TypeVar("K", str, int)
+
+ROOTS_LEVEL = 3  # the state remembers given roots, and the IDs of roots beyond ``ROOTS_MAX``
+ROOTS_MAX = 256
+OLD_ROOTS_MAX = 10_000
+INTERMEDIATES_MAX = 100
+KEYS_MAX = 100  # of discarded CSRs
+HOSTS_MAX = 10_000
+INITIAL_TOKENS_MAX = 100
+REVOKED_TOKENS_MAX = 10_000
+LEAF_KEYS_MAX = 50_000
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
@@ -34,51 +46,26 @@ def with_removals(state: CAState, removals: Removals) -> CAState:
     """Return ``state`` with this memory, cut to its limits; the same object if nothing changes."""
     if state.level < REMOVALS_LEVEL or removals == removals_of(state):
         return state
-    hosts = removals.hosts
-    oldest = [each for _, each in nsmallest(len(hosts) - HOSTS_MAX, zip(hosts.values(), hosts, strict=True))]
-    bounded = replace(
-        _with_bounded_roots(state, removals),
-        hosts=without(hosts, oldest),
-        hosts_since=max([removals.hosts_since, *(hosts[each] + 1 for each in oldest)]),
-        initial_tokens=removals.initial_tokens and removals.initial_tokens[-INITIAL_TOKENS_MAX:],
-        intermediates=removals.intermediates[-INTERMEDIATES_MAX:],
-        discarded_keys=removals.discarded_keys[-KEYS_MAX:],
-        destroyed_keys=(removals.destroyed_keys or ())[-HOSTS_MAX:] or UNSET,
-        host_keys=(removals.host_keys or ())[-HOSTS_MAX:] or UNSET,
-        tokens=(removals.tokens or ())[-HOSTS_MAX:] or UNSET,
-        revoked_tokens=(removals.revoked_tokens or ())[-REVOKED_TOKENS_MAX:] or UNSET,
-        leaf_keys=_latest_keys(removals.leaf_keys or Map()) or UNSET,
+    update = _Update(state, removals)
+    bounded = {name: kind.limit(getattr(removals, name), update) for name, kind in KINDS.items()}
+    return replace(state, removals=_stored(bounded))
+
+
+def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: int) -> Removals:
+    """Return the memory for ``restored``, the result of restoring ``snapshot`` into ``state``.
+
+    It holds the removals of both states. Otherwise a second restore could bring back what the first one has kept away.
+    """
+    saved, present = removals_of(snapshot), removals_of(state)
+    merge = _Merge(state, snapshot, restored, now)
+    return _stored(
+        {name: kind.merge(getattr(saved, name), getattr(present, name), merge) for name, kind in KINDS.items()}
     )
-    return replace(state, removals=bounded)
 
 
-def _latest_keys(keys: Map[int, int]) -> Map[int, int]:
-    oldest = nsmallest(len(keys) - LEAF_KEYS_MAX, zip(keys.values(), keys, strict=True))
-    return without(keys, [mark for _, mark in oldest])
-
-
-def _with_bounded_roots(state: CAState, removals: Removals) -> Removals:
-    """Apply the limits for roots. From level 3 on, compromised and external roots have none."""
-    if state.level < ROOTS_LEVEL:
-        # Keys that were generated here go first: no configuration can name them again.
-        roots = sorted(removals.roots, key=lambda root: (not root.generated, root.distrusted))
-        return replace(removals, roots=tuple(roots[-ROOTS_MAX:]))
-    before = removals_of(state)
-    if removals.roots is before.roots and removals.given_roots is before.given_roots:
-        return removals
-    old = dict.fromkeys(removals.old_roots or ())
-    plain = [each for each in removals.roots if not (each.distrusted or each.below)]
-    for generated in (True, False):  # one kind never displaces the other, so the latest withdrawal always stays
-        kind = [each.id for each in plain if each.generated == generated and each.id not in old]
-        old |= dict.fromkeys(kind[:-ROOTS_MAX])
-    gone = {*old, *(each.id for each in removals.roots)}
-    return replace(
-        removals,
-        roots=tuple(each for each in removals.roots if each.distrusted or each.below or each.id not in old),
-        old_roots=tuple(old)[-OLD_ROOTS_MAX:] or UNSET,
-        # Without a chain, the history says no more than the bar.
-        given_roots=tuple(each for each in removals.given_roots or () if each.below or each.id not in gone) or UNSET,
-    )
+def _stored(values: Mapping[str, Any]) -> Removals:
+    """Return the memory with these members. An empty member of a later level is UNSET, so that it adds no bytes."""
+    return Removals(**{name: value for name, value in values.items() if value or name not in _OPTIONAL})
 
 
 def named_roots(state: CAState) -> tuple[BarredRoot, ...]:
@@ -86,7 +73,8 @@ def named_roots(state: CAState) -> tuple[BarredRoot, ...]:
     roots = removals_of(state).roots
     if len(roots) <= ROOTS_MAX:
         return roots
-    stolen, others = ([each.id for each in roots if each.distrusted == kind] for kind in (True, False))
+    stolen = [each.id for each in roots if each.distrusted]
+    others = [each.id for each in roots if not each.distrusted]
     stolen = stolen[-max(ROOTS_MAX // 2, ROOTS_MAX - len(others)) :]
     named = {*stolen, *others[len(stolen) - ROOTS_MAX :]}
     return tuple(each for each in roots if each.id in named)
@@ -152,7 +140,7 @@ def _with_given(state: CAState, given: Iterable[GivenRoot]) -> Removals:
 
 
 def bar_host(state: CAState, host: Host) -> CAState:
-    """Remember a host that ``state`` has lost, and its key unless that has joined again."""
+    """Remember a deleted host. Also remember its key, unless the same key has joined as another host."""
     removals = removals_of(state)
     if state.level >= HOST_KEYS_LEVEL and host.expires_at is None and host.credential not in state.acl.hosts:
         removals = replace(removals, host_keys=(*(removals.host_keys or ()), host.credential))
@@ -160,7 +148,7 @@ def bar_host(state: CAState, host: Host) -> CAState:
 
 
 def note_deleted_token(state: CAState, token: Token) -> CAState:
-    """Remember that a token was deleted. Unlike the holder of an expired token or a login, its holder does not return."""
+    """Remember that an operator's token was deleted. A token from a login needs no record: its holder can log in again."""
     if state.level >= HOST_KEYS_LEVEL and not token.auth_method:
         removals = removals_of(state)
         state = with_removals(state, replace(removals, tokens=(*(removals.tokens or ()), token.accessor_id)))
@@ -177,10 +165,6 @@ def key_conflict(state: CAState, credential: bytes, host: Host) -> str:
 
 def _identities(host: Host) -> set[str | tuple[str, str]]:
     return {*host.services, *((each.service, each.name) for each in host.claims or ())}
-
-
-def _host_keys(state: CAState, snapshot: CAState) -> dict[bytes, None]:
-    return dict.fromkeys(key for each in (snapshot, state) for key in removals_of(each).host_keys or ())
 
 
 def _barred(root: CARoot) -> BarredRoot:
@@ -206,54 +190,19 @@ def restored_hosts(state: CAState, snapshot: CAState) -> Map[bytes, Host]:
     knows the uses that a join token for several hosts has left, so that of a snapshot never returns.
     """
     removals, is_same_ca = removals_of(state), state.cluster_id == snapshot.cluster_id
-    joined = {each.id: each for each in state.acl.hosts.values() if is_same_ca and each.expires_at is None}
-    deleted, found = removals_of(snapshot).hosts, {}
+    present_hosts = state.acl.hosts if is_same_ca else Map()
+    joined = {each.id: each for each in present_hosts.values() if each.expires_at is None}
+    deleted_in_snapshot, found = removals_of(snapshot).hosts, {}
     for host in snapshot.acl.hosts.values():
-        present = joined.get(host.id) or (state.acl.hosts.get(host.credential) if is_same_ca else None)
+        present = joined.get(host.id) or present_hosts.get(host.credential)
         is_used = host.expires_at is not None and (host.id in removals.used_join_tokens or host.uses is not UNSET)
-        is_forgotten = is_same_ca and host.created_at < removals.hosts_since
-        if present is not None and present.id not in deleted:
+        may_be_deleted = is_same_ca and host.created_at < removals.hosts_since  # the memory does not reach that far
+        if present is not None and present.id not in deleted_in_snapshot:
             found[present.credential] = present
-        elif not (host.id in removals.hosts or is_used or is_forgotten):
+        elif not (host.id in removals.hosts or is_used or may_be_deleted):
             found[host.credential] = host
-    return without(Map(found), found.keys() & _host_keys(state, snapshot).keys())
-
-
-def merged_removals(state: CAState, snapshot: CAState, restored: CAState, now: int) -> Removals:
-    """Return the memory for ``restored``, the result of restoring ``snapshot`` into ``state``."""
-    ours, theirs = removals_of(state), removals_of(snapshot)
-    marked = {root.id for root in restored.roots if root.distrusted_at is not None}
-    given = given_roots(snapshot, state) if state.level >= ROOTS_LEVEL else {}
-    listed = marked - {each.id for each in (*ours.roots, *theirs.roots) if not has_returned(each, given)}
-    vanished = (each for key, each in state.acl.hosts.items() if key not in restored.acl.hosts)
-    used = {**theirs.used_join_tokens, **ours.used_join_tokens}
-    used |= {each.id: each.created_at for each in vanished if each.expires_at is None}
-    carried = {pem for root in restored.roots for pem in _links(root)}
-    return Removals(
-        roots=tuple(each for each in barred_roots(snapshot, state).values() if each.id not in listed),
-        hosts=theirs.hosts.update(ours.hosts),
-        hosts_since=max(ours.hosts_since, theirs.hosts_since),
-        used_join_tokens=Map({each: at for each, at in used.items() if at + _JOIN_TOKEN_LIFE_MAX >= now}),
-        initial_tokens=_merged_initial(state, snapshot),
-        intermediates=tuple(pem for pem in known_intermediates(snapshot, state) if pem not in carried),
-        discarded_keys=tuple(dict.fromkeys((*theirs.discarded_keys, *ours.discarded_keys))),
-        host_keys=tuple(_host_keys(state, snapshot)) or UNSET,
-        tokens=tuple(dict.fromkeys((*(theirs.tokens or ()), *(ours.tokens or ())))) or UNSET,
-        revoked_tokens=tuple(dict.fromkeys((*(theirs.revoked_tokens or ()), *(ours.revoked_tokens or ())))) or UNSET,
-        leaf_keys=(theirs.leaf_keys or Map()).update(ours.leaf_keys or {}) or UNSET,
-        old_roots=tuple(dict.fromkeys((*(theirs.old_roots or ()), *(ours.old_roots or ())))) or UNSET,
-        given_roots=tuple(given.values()) or UNSET,
-        destroyed_keys=tuple(dict.fromkeys((*(theirs.destroyed_keys or ()), *(ours.destroyed_keys or ())))) or UNSET,
-    )
-
-
-def _merged_initial(state: CAState, snapshot: CAState) -> tuple[bytes, ...] | None:
-    """Forget a secret whose token only the restore removes: nobody deleted it, so the leader creates it again."""
-    ours, theirs = removals_of(state).initial_tokens, removals_of(snapshot).initial_tokens
-    if ours is None:
-        return theirs
-    kept = (each for each in ours if each not in state.acl.by_hash or each in snapshot.acl.by_hash)
-    return tuple(dict.fromkeys((*(theirs or ()), *kept))) or theirs  # an unknown past stays unknown
+    deleted_keys = {*(removals.host_keys or ()), *(removals_of(snapshot).host_keys or ())}
+    return without(Map(found), found.keys() & deleted_keys)
 
 
 def may_create_initial(state: CAState, secret_hash: bytes) -> bool:
@@ -274,3 +223,197 @@ def with_initial(state: CAState, *secret_hashes: bytes) -> CAState:
     removals = removals_of(state)
     known = tuple(dict.fromkeys((*(removals.initial_tokens or ()), *secret_hashes)))
     return with_removals(state, replace(removals, initial_tokens=known))
+
+
+# Limits ---------------------------------------------------------------------------------------------------------------
+
+
+class _Update(Struct, frozen=True):
+    """A state, and the memory that it is about to get."""
+
+    state: CAState
+    removals: Removals
+
+    @property
+    def limits_history(self) -> bool:
+        """Whether the limits of level 3 for roots apply. They are checked only when the roots in the memory change."""
+        before = removals_of(self.state)
+        is_same = self.removals.roots is before.roots and self.removals.given_roots is before.given_roots
+        return self.state.level >= ROOTS_LEVEL and not is_same
+
+
+def _latest(count: int) -> Callable[[Any, _Update], Any]:
+    """Return the limit that keeps the last ``count`` items of a tuple."""
+    return lambda items, _update: items[-count:] if items else items
+
+
+def _unlimited(value: T, _update: _Update) -> T:
+    return value
+
+
+def _beyond(count: int, entries: Map[K, int]) -> list[K]:
+    """Return the keys with the lowest values, so that ``count`` entries remain without them."""
+    return [key for _, key in nsmallest(len(entries) - count, zip(entries.values(), entries, strict=True))]
+
+
+def _latest_hosts(hosts: Map[str, int], _update: _Update) -> Map[str, int]:
+    return without(hosts, _beyond(HOSTS_MAX, hosts))
+
+
+def _after_forgotten_hosts(since: int, update: _Update) -> int:
+    """Move the instant past every host that the limit drops. A restore then keeps all older hosts away."""
+    hosts = update.removals.hosts
+    return max([since, *(hosts[each] + 1 for each in _beyond(HOSTS_MAX, hosts))])
+
+
+def _latest_leaf_keys(keys: Map[int, int] | UnsetType, _update: _Update) -> Map[int, int] | UnsetType:
+    return without(keys, _beyond(LEAF_KEYS_MAX, keys)) if keys else UNSET
+
+
+def _bounded_roots(roots: tuple[BarredRoot, ...], update: _Update) -> tuple[BarredRoot, ...]:
+    """Return the roots whose certificates stay in the memory."""
+    if update.state.level < ROOTS_LEVEL:
+        # Keys that were generated here go first: no configuration can name them again.
+        return tuple(sorted(roots, key=lambda root: (not root.generated, root.distrusted))[-ROOTS_MAX:])
+    if not update.limits_history:
+        return roots
+    old = _old_root_ids(update.removals)
+    return tuple(each for each in roots if _is_kept_for_ever(each) or each.id not in old)
+
+
+def _is_kept_for_ever(root: BarredRoot) -> bool:
+    """Return whether a root is compromised or external. Its keys could return in a certificate with another ID."""
+    return root.distrusted or bool(root.below)
+
+
+def _old_root_ids(removals: Removals) -> dict[RootID, None]:
+    """Return the withdrawn roots of which only the ID stays, the oldest first."""
+    old = dict.fromkeys(removals.old_roots or ())
+    limited = [each for each in removals.roots if not _is_kept_for_ever(each)]
+    # Generated and given roots have a limit each. One kind never displaces the other, so the latest withdrawal stays.
+    for generated in (True, False):
+        ids = [each.id for each in limited if each.generated == generated and each.id not in old]
+        old |= dict.fromkeys(ids[:-ROOTS_MAX])
+    return old
+
+
+def _bounded_old_roots(ids: tuple[RootID, ...] | UnsetType, update: _Update) -> tuple[RootID, ...] | UnsetType:
+    """Add the IDs of the roots that ``_bounded_roots`` drops, so that those roots stay barred."""
+    return tuple(_old_root_ids(update.removals))[-OLD_ROOTS_MAX:] if update.limits_history else ids
+
+
+def _needed_histories(given: tuple[GivenRoot, ...] | UnsetType, update: _Update) -> tuple[GivenRoot, ...] | UnsetType:
+    """Drop the history of a barred root that has no chain below it. The bar alone keeps its only key away."""
+    if not (given and update.limits_history):
+        return given
+    barred = {*(update.removals.old_roots or ()), *(each.id for each in update.removals.roots)}
+    return tuple(each for each in given if each.below or each.id not in barred)
+
+
+# Merges ---------------------------------------------------------------------------------------------------------------
+# Each rule gets the value of the snapshot, then that of the cluster.
+
+
+class _Merge(Struct, frozen=True):
+    """The states of a restore. The roots and hosts of ``restored`` are final."""
+
+    cluster: CAState
+    snapshot: CAState
+    restored: CAState
+    now: int
+
+
+def _all_items(saved: tuple[T, ...] | UnsetType, present: tuple[T, ...] | UnsetType, _merge: _Merge) -> tuple[T, ...]:
+    """Return each item once. The items that only the cluster has come last, so a limit drops them last."""
+    return tuple(dict.fromkeys((*(saved or ()), *(present or ()))))
+
+
+def _all_entries(saved: Map[K, int] | UnsetType, present: Map[K, int] | UnsetType, _merge: _Merge) -> Map[K, int]:
+    entries: Map[K, int] = saved or Map()
+    return entries.update(present or {})
+
+
+def _later_instant(saved: int, present: int, _merge: _Merge) -> int:
+    return max(saved, present)
+
+
+def _merged_histories(_saved: object, _present: object, merge: _Merge) -> tuple[GivenRoot, ...]:
+    """Unite the histories of both states, with those of the roots that they list."""
+    if merge.cluster.level < ROOTS_LEVEL:
+        return ()
+    return tuple(given_roots(merge.snapshot, merge.cluster).values())
+
+
+def _merged_roots(
+    saved: tuple[BarredRoot, ...], present: tuple[BarredRoot, ...], merge: _Merge
+) -> tuple[BarredRoot, ...]:
+    """Return the roots that either state bars, also the distrusted roots that the restore takes out of the bundle.
+
+    A root that the result lists as distrusted needs no record yet, unless one of the states has withdrawn it.
+    """
+    given = {each.id: each for each in _merged_histories(saved, present, merge)}
+    withdrawn = {each.id for each in (*saved, *present) if not has_returned(each, given)}
+    listed_as_distrusted = {root.id for root in merge.restored.roots if root.distrusted_at is not None}
+    needs_no_record = listed_as_distrusted - withdrawn
+    barred = barred_roots(merge.snapshot, merge.cluster)
+    return tuple(each for each in barred.values() if each.id not in needs_no_record)
+
+
+def _dropped_links(_saved: object, _present: object, merge: _Merge) -> tuple[str, ...]:
+    """Return the links between roots that either state knows and no restored root carries. They are still valid."""
+    carried = {pem for root in merge.restored.roots for pem in _links(root)}
+    return tuple(pem for pem in known_intermediates(merge.snapshot, merge.cluster) if pem not in carried)
+
+
+def _used_join_tokens(saved: Map[str, int], present: Map[str, int], merge: _Merge) -> Map[str, int]:
+    """Add the joined hosts that the restore removes. Another backup may have their join tokens, still unused."""
+    used = {**saved, **present}
+    for credential, host in merge.cluster.acl.hosts.items():
+        if host.expires_at is None and credential not in merge.restored.acl.hosts:
+            used[host.id] = host.created_at
+    # An expired join token admits nobody, so it needs no record.
+    return Map({host_id: at for host_id, at in used.items() if at + _JOIN_TOKEN_LIFE_MAX >= merge.now})
+
+
+def _merged_initial_tokens(
+    saved: tuple[bytes, ...] | None, present: tuple[bytes, ...] | None, merge: _Merge
+) -> tuple[bytes, ...] | None:
+    """Return the secrets of ``initial_management`` for which the leader must not create a token again.
+
+    A token that the cluster has and the snapshot lacks vanishes in the restore, although no operator has deleted it. Its
+    secret is left out, so that the leader creates the token again and the operator keeps access.
+    """
+    if present is None:
+        return saved
+    in_cluster, in_snapshot = merge.cluster.acl.by_hash, merge.snapshot.acl.by_hash
+    kept = tuple(each for each in present if each not in in_cluster or each in in_snapshot)
+    if saved is None and not kept:
+        return None  # the snapshot does not know which secrets were used, and the cluster adds none
+    return _all_items(saved or (), kept, merge)
+
+
+class Kind(Struct, frozen=True, kw_only=True):
+    """The rules for one member of ``Removals``. Both return its new value."""
+
+    limit: Callable[[Any, _Update], object]  # keeps the state from growing without end
+    merge: Callable[[Any, Any, _Merge], object]  # in a restore
+
+
+KINDS: Mapping[str, Kind] = {
+    "roots": Kind(limit=_bounded_roots, merge=_merged_roots),
+    "old_roots": Kind(limit=_bounded_old_roots, merge=_all_items),
+    "given_roots": Kind(limit=_needed_histories, merge=_merged_histories),
+    "intermediates": Kind(limit=_latest(INTERMEDIATES_MAX), merge=_dropped_links),
+    "discarded_keys": Kind(limit=_latest(KEYS_MAX), merge=_all_items),
+    "destroyed_keys": Kind(limit=_latest(HOSTS_MAX), merge=_all_items),
+    "hosts": Kind(limit=_latest_hosts, merge=_all_entries),
+    "hosts_since": Kind(limit=_after_forgotten_hosts, merge=_later_instant),
+    "host_keys": Kind(limit=_latest(HOSTS_MAX), merge=_all_items),
+    "used_join_tokens": Kind(limit=_unlimited, merge=_used_join_tokens),  # only the merge adds some, and drops old ones
+    "initial_tokens": Kind(limit=_latest(INITIAL_TOKENS_MAX), merge=_merged_initial_tokens),
+    "tokens": Kind(limit=_latest(HOSTS_MAX), merge=_all_items),
+    "revoked_tokens": Kind(limit=_latest(REVOKED_TOKENS_MAX), merge=_all_items),
+    "leaf_keys": Kind(limit=_latest_leaf_keys, merge=_all_entries),
+}
+require_rows("KINDS", declared=Removals.__struct_fields__, rows=KINDS)
+_OPTIONAL = frozenset(name for name in KINDS if getattr(Removals(), name) is UNSET)

@@ -7,49 +7,33 @@ restored state is replicated like everything else: it survives a change of leade
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
 from typing import assert_never
 
-from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.server.state.machine.acl_apply import with_host_services, with_only_hosts
 from caserver.server.state.machine.codec import with_lines
 from caserver.server.state.machine.device_keys import predates_destruction, without_destroyed_keys
 from caserver.server.state.machine.expiry import is_idle
-from caserver.server.state.machine.federation_apply import with_restored_federation
 from caserver.server.state.machine.given_roots import spent_certificates
-from caserver.server.state.machine.grants_apply import with_restored_grants
-from caserver.server.state.machine.jwt_apply import with_restored_issuer
+from caserver.server.state.machine.members import MEMBERS, FromLevel, RestoreRule, Source
 from caserver.server.state.machine.removals import (
-    merged_removals,
     predates_removal,
-    removals_of,
-    restored_hosts,
-    with_removals,
 )
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
-from caserver.server.state.machine.revocation import revoked_roots, without_revoked_tokens
-from caserver.server.state.machine.trust_apply import distrusted, pending_after
+from caserver.server.state.machine.restore_inputs import RestoreInputs
+from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommand, RestoreCommit
-from caserver.server.state.stored.level_numbers import NAMES_LEVEL, REMOVALS_LEVEL
+from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import (
-    BarredRoot,
-    CARoot,
     CAState,
-    Configuration,
     Index,
-    PendingCleanup,
-    PendingKey,
     RequestRecord,
     Restoring,
-    RootID,
 )
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
 Step = tuple[CAState, Result]
-CLEANUP_AFTER = 60  # seconds from a restore to the first cleanup; earlier requests may still reach a backend
 EMPTY_DIGEST = ""  # the digest before the first piece
 
 
@@ -137,21 +121,54 @@ def restore_commit(state: CAState, command: RestoreCommit) -> Step:
 
 
 def restored_state(state: CAState, snapshot: CAState, now: int) -> CAState:
-    """Return the result of restoring ``snapshot`` into ``state``."""
-    if state.level < REMOVALS_LEVEL:
-        return _replaced(state, snapshot, now)
+    """Return the result of restoring ``snapshot`` into ``state``. Each member follows its row in ``MEMBERS``."""
+    keeps_roots = False
+    if state.level >= REMOVALS_LEVEL:
+        snapshot = without_destroyed_keys(snapshot, state)
+        keeps_roots = _has_outdated_roots(snapshot, state)
+    restore = RestoreInputs(
+        cluster=state,
+        snapshot=snapshot,
+        result=snapshot,
+        keeps_roots=keeps_roots,
+        index=Index(max(state.index, snapshot.index) + 1),
+        epoch=max(state.ca_epoch, state.epoch_given, snapshot.ca_epoch, snapshot.epoch_given) + 1,
+        now=now,
+    )
+    for name, member in MEMBERS.items():
+        value = _restored_member(name, member.restore, restore)
+        restore = replace(restore, result=replace(restore.result, **{name: value}))
+    return restore.result
+
+
+def _restored_member(name: str, rule: Source | RestoreRule | FromLevel, restore: RestoreInputs) -> object:
+    match rule:
+        case Source.SNAPSHOT:
+            return getattr(restore.snapshot, name)
+        case Source.CLUSTER:
+            return getattr(restore.cluster, name)
+        case Source.WITH_ROOTS:
+            return getattr(restore.root_source, name)
+        case Source.EMPTY:
+            return getattr(CAState(), name)
+        case FromLevel():
+            return rule.rule(restore) if restore.cluster.level >= rule.level else getattr(restore.snapshot, name)
+        case _:
+            return rule(restore)
+
+
+def _has_outdated_roots(snapshot: CAState, state: CAState) -> bool:
+    """Return whether the cluster must keep all its present roots, so that a restore never trusts a removed root again.
+
+    To leave out only the removed roots is not enough: any root of the snapshot may have cross-signed one of them since.
+    """
     is_revoking = snapshot.cluster_id == state.cluster_id and bool(revoked_roots(state))
-    snapshot = without_destroyed_keys(snapshot, state)
-    is_outdated = predates_removal, predates_intermediate, predates_destruction
-    keeps_ca = is_revoking or any(each(snapshot, state) for each in is_outdated)
-    kept = _with_present_ca(state, snapshot) if keeps_ca else snapshot
-    kept = replace(kept, pending_key=_pending_key(state, snapshot, kept), acl=without_revoked_tokens(kept.acl, state))
-    acl = with_only_hosts(kept.acl, restored_hosts(state, snapshot))
-    if state.level >= NAMES_LEVEL:  # the tokens of the snapshot may have services that their host has lost since
-        acl = with_host_services(acl, acl.hosts.values(), kept.acl.index)
-    restored = with_restored_grants(state, _replaced(state, replace(kept, acl=acl), now))
-    restored = with_restored_issuer(state, with_restored_federation(state, restored, now))
-    return with_removals(restored, merged_removals(state, snapshot, restored, now))
+    return (
+        is_revoking
+        or predates_removal(snapshot, state)
+        or predates_intermediate(snapshot, state)
+        or predates_destruction(snapshot, state)
+    )
 
 
 def predates_intermediate(snapshot: CAState, state: CAState) -> bool:
@@ -159,113 +176,8 @@ def predates_intermediate(snapshot: CAState, state: CAState) -> bool:
     saved, present = snapshot.active_root, state.active_root
     if saved is None or present is None or (snapshot.cluster_id, saved.id) != (state.cluster_id, present.id):
         return False
-    return present.own and not {*(present.below or ())} <= {*(saved.below or ()), *spent_certificates(snapshot)}
-
-
-def _pending_key(state: CAState, snapshot: CAState, kept: CAState) -> PendingKey | UnsetType:
-    """Keep the cluster's CSR. That of the snapshot stays away if it was discarded, or used for a root that stays or is barred."""
-    if state.cluster_id == snapshot.cluster_id and state.pending_key is not UNSET:
-        return state.pending_key
-    removals = removals_of(state)
-    if snapshot.pending_key and snapshot.pending_key.public_key in removals.discarded_keys:
-        return UNSET
-    roots: tuple[CARoot | BarredRoot, ...] = (*kept.roots, *removals.roots)
-    used = (pem for root in roots for pem in (root.pem, *(root.below or ())))
-    return pending_after(snapshot, [*used, *spent_certificates(state)])
-
-
-def _with_present_ca(state: CAState, snapshot: CAState) -> CAState:
-    """Return the snapshot with the roots and leaves of the cluster.
-
-    To leave out the removed roots is not enough: any root of the snapshot may have cross-signed one of them since. The
-    configuration of the snapshot fits only its own issuing certificate.
-    """
-    issuers = {(root.id, root.epoch) for root in (*state.roots, *snapshot.roots) if root.active}
-    configuration = snapshot.configuration if len(issuers) == 1 else state.configuration
-    return replace(
-        snapshot,
-        roots=state.roots,
-        configuration=configuration,
-        ledger=state.ledger,
-        cleanups=(),
-        revocation=state.revocation,
-    )
-
-
-def _replaced(state: CAState, restored: CAState, now: int) -> CAState:
-    # Clients wait for an index, or write on the condition of one: the new index must be above those of both states.
-    index = Index(max(state.index, restored.index) + 1)
-    epoch = max(state.ca_epoch, state.epoch_given, restored.ca_epoch, restored.epoch_given) + 1
-    held = restored.configuration
-    return replace(
-        restored,
-        first_cluster_id=state.first_cluster_id or restored.cluster_id,
-        index=index,
-        restored_index=index,
-        raised_to=state.raised_to,
-        # The new epoch stops signatures that were decided on before the restore.
-        ca_epoch=epoch,
-        epoch_given=epoch,
-        configuration=None if held is None else Configuration(held.stored, held.create_index, index),
-        roots=tuple(_with_newer_leaves(root, state.root(root.id), index) for root in restored.roots),
-        roots_index=index,
-        leaves_index=index,
-        # A change in progress ends, in either state: nothing of it was visible.
-        change=None,
-        cleanups=_cleanups(state, restored, now + CLEANUP_AFTER),
-        requests=state.requests,
-        # If either state had a bootstrap, the next one needs the reset file. The new index invalidates the bootstrap
-        # secrets of both. The cluster keeps its ACL mode; without one, it takes that of the snapshot.
-        acl=replace(
-            restored.acl,
-            index=index,
-            bootstrap_index=index if restored.acl.bootstrap_index or state.acl.bootstrap_index else 0,
-            mode=state.acl.mode or restored.acl.mode,
-        ),
-        restoring=None,
-        # A backup from before a denial must not give the service leaves again.
-        denied=restored.denied.update(state.denied),
-    )
-
-
-def _cleanups(state: CAState, restored: CAState, not_before: int) -> tuple[PendingCleanup, ...]:
-    """Return the pending cleanups of both states and those for objects that the present state created at a backend.
-
-    The objects of the restored issuing certificate stay. Names at a backend contain the cluster ID and the epoch, so that
-    the objects of another cluster cannot be found after its ID is replaced.
-    """
-    pending = {(each.root_id, each.epoch): each for each in restored.cleanups}
-    if state.cluster_id == restored.cluster_id:
-        present = (*state.cleanups, *_objects_in_use(state, not_before))
-        pending = {(each.root_id, each.epoch): each for each in present} | pending
-    in_use = {root.epoch for root in restored.roots if root.active}
-    return tuple(each for each in pending.values() if each.epoch not in in_use)
-
-
-def _objects_in_use(state: CAState, not_before: int) -> Iterator[PendingCleanup]:
-    """Yield cleanups for the issuing certificate in force and for a change in progress."""
-    active, held, change = state.active_root, state.configuration, state.change
-    if active is not None and held is not None and active.backend:
-        yield PendingCleanup(held.stored, active.id, not_before, active.epoch, active.backend)
-    if change is not None:
-        yield PendingCleanup(change.configuration, RootID(""), not_before, change.epoch)
-
-
-def _with_newer_leaves(root: CARoot, present: CARoot | None, index: Index) -> CARoot:
-    """Return a restored root. It must outlive the leaves that were issued under it since the snapshot.
-
-    A former root stays distrusted. The active one needs its key.
-    """
-    if present is None:
-        return replace(root, modify_index=index)
-    if present.distrusted_at is not None and not root.active:
-        root = distrusted(root, present.distrusted_at)
-    return replace(
-        root.with_below(*present.below or ()),
-        modify_index=index,
-        leaf_not_after_max=max(root.leaf_not_after_max, present.leaf_not_after_max),
-        leaf_ttl_max=max(root.leaf_ttl_max, present.leaf_ttl_max),
-    )
+    known_to_snapshot = {*(saved.below or ()), *spent_certificates(snapshot)}
+    return present.own and not known_to_snapshot.issuperset(present.below or ())
 
 
 def restore_abort(state: CAState, command: RestoreAbort) -> Step:

@@ -90,7 +90,11 @@ def _deletion(acl: ACLState, command: BeginRevocation) -> DeleteHost | DeleteTok
 
 
 def _remembered(state: CAState, command: BeginRevocation) -> Removals:
-    """Make all deletions of tokens final, like those of hosts: the thief may have made some. Add the keys of a service."""
+    """Return the memory that keeps the thief away, also after a restore.
+
+    Every token that was deleted so far counts as revoked, because the thief may have created it. If a service was stolen,
+    the keys of its valid leaves get no new leaf.
+    """
     removals, stolen = removals_of(state), command.stolen
     deleted = [each for each in removals.tokens or () if each not in state.acl.tokens]
     tokens = (*(removals.revoked_tokens or ()), *deleted, *([stolen.id] if stolen.kind == "token" else []))

@@ -1,103 +1,110 @@
-"""The sealed values of the state by stable names, for changing the sealing key and for erasing secrets.
+"""The sealed values of states and commands, for changing the sealing key and for erasing secrets.
 
-Names: ``hmac``; ``configuration/<modify index>/<key>``; ``root/<id>``; ``change/<request id>/<key>``;
-``cleanup/<root id>/<epoch>/<key>``; ``csr/<digest of the public key>``; ``jwt/<key ID>``. A name gets another secret only
-together with a new ``roots_index``.
+The declared types say where the values are (``sealed_paths``). The rows in ``members`` give each value of the state a
+name and a purpose. A name gets another secret only together with a new ``roots_index``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from hashlib import sha256
-from typing import assert_never
+from collections.abc import Callable, Iterator, Mapping
+from typing import get_args
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import Struct
+from msgspec.structs import fields, replace
 
+from caserver.errors import Corrupt
 from caserver.server.state.machine.codec import decode_command
-from caserver.server.state.stored.commands import (
-    ActivateRoot,
-    AddJWTKeys,
-    BeginChange,
-    Command,
-    Initialize,
-    Reseal,
-    RestoreChunk,
-    SetConfiguration,
-    SetOwnIntermediate,
-    SetPendingKey,
-)
-from caserver.server.state.stored.model import (
-    CAState,
-    Change,
-    Configuration,
-    PendingCleanup,
-    PendingKey,
-    StoredConfiguration,
-)
-from caserver.server.state.stored.sealed import Sealed, sealed_key_id
+from caserver.server.state.machine.members import MEMBERS, SealedName
+from caserver.server.state.machine.rows import require_rows
+from caserver.server.state.machine.sealed_paths import Owners, SealedPath, sealed_paths
+from caserver.server.state.stored.commands import Command, RestoreChunk
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.sealed import PENDING_KEY_PURPOSE, Sealed, sealed_key_id
 
-PENDING_KEY_PURPOSE = "ca-csr-key"
+__all__ = [
+    "PENDING_KEY_PURPOSE",
+    "erases",
+    "keys_in_command",
+    "keys_in_state",
+    "purpose_of",
+    "sealed_values",
+    "with_sealed_values",
+]
 
-Holder = Configuration | Change | PendingCleanup
+
+class _Place(Struct, frozen=True):
+    """One declaration of ``Sealed`` in the state."""
+
+    member: str
+    path: SealedPath  # within the member
+    naming: SealedName
+
+    def rewrite(self, state: CAState, visit: Callable[[str, Sealed], Sealed]) -> object:
+        """Return the member with the result of ``visit`` in place of each value; ``visit`` also gets its name."""
+
+        def named(value: Sealed, owners: Owners) -> Sealed:
+            name = self.naming.name(*owners)
+            return value if name is None else visit(name, value)
+
+        return self.path.rewrite(getattr(state, self.member), named)
+
+
+def _places() -> Iterator[_Place]:
+    """Yield all places in the state; TypeError if the row of a member does not name one."""
+    for member in fields(CAState):
+        paths, names = sealed_paths(member.type), MEMBERS[member.name].sealed
+        require_rows(f"MEMBERS[{member.name!r}].sealed", declared=map(str, paths), rows=names)
+        for path in paths:
+            yield _Place(member.name, path, names[str(path)])
+
+
+_PLACES = tuple(_places())
+_PURPOSES = {place.naming.kind: place.naming.purpose for place in _PLACES}
+_COMMAND_PATHS = {command: sealed_paths(command) for command in get_args(Command)}
+# Two places of one kind would share a purpose.
+require_rows("the kinds of sealed values", declared=_PURPOSES, rows=(place.naming.kind for place in _PLACES))
 
 
 def sealed_values(state: CAState) -> dict[str, Sealed]:
     """Return every sealed value of the state by its name."""
-    holders: list[Holder] = [*state.cleanups]
-    holders += [each for each in (state.configuration, state.change) if each is not None]
-    found = {f"{_place(holder)}/{key}": value for holder in holders for key, value in _stored(holder).secrets}
-    found |= {f"root/{root.id}": root.sealed_key for root in state.roots if root.sealed_key is not None}
-    if state.sealed_hmac_key is not None:
-        found["hmac"] = state.sealed_hmac_key
-    if state.pending_key is not UNSET and state.pending_key.sealed_key:
-        found[_name(state.pending_key)] = state.pending_key.sealed_key
-    return found | {f"jwt/{each.public.id}": each.sealed for each in (state.jwt.keys if state.jwt else ())}
+    found: dict[str, Sealed] = {}
+
+    def note(name: str, value: Sealed) -> Sealed:
+        found[name] = value
+        return value
+
+    for place in _PLACES:
+        place.rewrite(state, note)
+    return found
 
 
 def with_sealed_values(state: CAState, values: Mapping[str, Sealed]) -> CAState:
     """Return the state with the named values replaced; unknown names are ignored."""
+    for place in _PLACES:
+        state = replace(state, **{place.member: place.rewrite(state, values.get)})
+    return state
 
-    def renewed(holder: Holder) -> StoredConfiguration:
-        stored, place = _stored(holder), _place(holder)
-        return replace(stored, secrets=tuple((key, values.get(f"{place}/{key}", old)) for key, old in stored.secrets))
 
-    configuration, change, pending = state.configuration, state.change, state.pending_key
-    if pending is not UNSET:
-        pending = replace(pending, sealed_key=values.get(_name(pending), pending.sealed_key))
-    if issuer := state.jwt:
-        keys = (replace(each, sealed=values.get(f"jwt/{each.public.id}", each.sealed)) for each in issuer.keys)
-        issuer = replace(issuer, keys=tuple(keys))
-    return replace(
-        state,
-        jwt=issuer,
-        pending_key=pending,
-        sealed_hmac_key=None if state.sealed_hmac_key is None else values.get("hmac", state.sealed_hmac_key),
-        configuration=None if configuration is None else replace(configuration, stored=renewed(configuration)),
-        change=None if change is None else replace(change, configuration=renewed(change)),
-        cleanups=tuple(replace(each, configuration=renewed(each)) for each in state.cleanups),
-        roots=tuple(
-            root
-            if root.sealed_key is None
-            else replace(root, sealed_key=values.get(f"root/{root.id}", root.sealed_key))
-            for root in state.roots
-        ),
-    )
+def purpose_of(name: str) -> str:
+    """Return the purpose that opens the value with this name; Corrupt if this release knows no such value."""
+    kind, _, rest = name.partition("/")
+    if kind not in _PURPOSES:
+        raise Corrupt(f"the state holds a secret {name[:64]!r}, which this release does not know")
+    return _PURPOSES[kind](rest)
 
 
 def erases(before: CAState, after: CAState) -> bool:
-    """Return whether ``after`` lacks a sealed value of ``before``, so that the log must be compacted."""
+    """Return whether ``after`` lacks a sealed value of ``before``.
+
+    The log must then be compacted. Otherwise an erased key would stay on the disk of every server.
+    """
     if before.restoring is not None and after.restoring is None:
         return True  # the log holds the pieces of another state and, after a commit, the secrets that it replaced
-    if _holders(before) == _holders(after):
-        return False  # quick, for the frequent commands, which change no secret
-    return not set(sealed_values(before).values()) <= set(sealed_values(after).values())
-
-
-def _holders(state: CAState) -> tuple[int, ...]:
-    """Return the identities of the objects that hold sealed values."""
-    parts = (state.configuration, state.change, state.cleanups, state.sealed_hmac_key, state.pending_key, state.jwt)
-    return tuple(map(id, (*parts, *(root.sealed_key for root in state.roots))))
+    for place in _PLACES:  # this runs for each command, and most commands change no secret
+        old, new = getattr(before, place.member), getattr(after, place.member)
+        if old is not new and place.path.read(old) != place.path.read(new):
+            return not set(sealed_values(before).values()) <= set(sealed_values(after).values())
+    return False
 
 
 def keys_in_state(state: CAState) -> frozenset[str]:
@@ -111,42 +118,5 @@ def keys_in_command(command: bytes) -> frozenset[str]:
     decoded = decode_command(command)
     if isinstance(decoded, RestoreChunk):  # the piece may begin or end within a value
         return frozenset(decoded.key_ids)
-    return frozenset(sealed_key_id(value) for value in _carried(decoded))
-
-
-def _carried(command: Command) -> tuple[Sealed, ...]:
-    match command:
-        case Initialize():
-            return (command.sealed_hmac_key, *(value for _, value in command.configuration.secrets))
-        case BeginChange() | SetConfiguration():
-            return tuple(value for _, value in command.configuration.secrets)
-        case ActivateRoot(root=root):
-            return () if root.sealed_key is None else (root.sealed_key,)
-        case SetOwnIntermediate(sealed_key=bytes() as sealed) | SetPendingKey(key=PendingKey(sealed_key=sealed)):
-            return (sealed,) if sealed else ()
-        case AddJWTKeys(keys=keys):
-            return tuple(each.sealed for each in keys)
-        case Reseal(values=values):
-            return tuple(value for _, value in values)
-        case _:
-            return ()
-
-
-def _name(pending: PendingKey) -> str:
-    return f"csr/{sha256(pending.public_key).hexdigest()}"
-
-
-def _stored(holder: Holder) -> StoredConfiguration:
-    return holder.stored if isinstance(holder, Configuration) else holder.configuration
-
-
-def _place(holder: Holder) -> str:
-    match holder:
-        case Configuration():
-            return f"configuration/{holder.modify_index}"
-        case Change():
-            return f"change/{holder.request_id}"
-        case PendingCleanup():
-            return f"cleanup/{holder.root_id}/{holder.epoch}"
-        case _:
-            assert_never(holder)
+    values = (value for path in _COMMAND_PATHS[type(decoded)] for value in path.read(decoded))
+    return frozenset(sealed_key_id(value) for value in values if value)  # a key in a device has an empty value

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import binascii
-from collections.abc import Sequence
-from contextlib import suppress
 from typing import assert_never
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.server.state.machine.jwt_apply import without_jwt_keys
-from caserver.server.state.machine.removals import removals_of, with_removals
+from caserver.server.state.machine.members import MEMBERS
+from caserver.server.state.machine.pending_key import without_pending_key
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.machine.theft import Theft
 from caserver.server.state.stored.commands import (
     DistrustRoot,
     DropLinks,
@@ -21,7 +19,7 @@ from caserver.server.state.stored.commands import (
     SetPendingKey,
     TrustCommand,
 )
-from caserver.server.state.stored.model import CARoot, CAState, PendingKey, RequestRecord
+from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
 Step = tuple[CAState, Result]
@@ -58,7 +56,10 @@ def set_denied(state: CAState, command: SetDenied) -> Step:
 
 
 def distrust_root(state: CAState, command: DistrustRoot) -> Step:
-    """Erase the key of a rotated-out root, also from a cleanup that does not need it. Other keys lay beside it."""
+    """Erase the key of a rotated-out root.
+
+    Erase the keys of the CSR and of JWT-SVIDs, too: a thief who could read this key could read all keys on the same disk.
+    """
     refusal = refuse_duplicate(state, command.request_id)
     root = state.root(command.root_id)
     if refusal is not None or root is None:
@@ -67,10 +68,8 @@ def distrust_root(state: CAState, command: DistrustRoot) -> Step:
         return state, Refused(Reason.CHANGE_IN_PROGRESS, "the root is active, or a change is in progress")
     index = state.next_index
     return replace(
-        without_other_keys(state),
+        after_theft(state, Theft(root.id, command.at, rotates=False)),
         index=index,
-        roots=tuple(distrusted(each, command.at) if each is root else each for each in state.roots),
-        cleanups=tuple(each for each in state.cleanups if each.root_id != root.id or each.backend),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "distrusted")),
     ), Applied(index)
 
@@ -125,32 +124,8 @@ def set_csr(state: CAState, command: SetCSR) -> Step:
     return replace(state, index=index, pending_key=pending, requests=requests), Applied(index)
 
 
-def without_other_keys(state: CAState) -> CAState:
-    """Discard the keys that were stored beside a compromised one: those of the CSR and of JWT-SVIDs."""
-    return without_jwt_keys(without_pending_key(state))
-
-
-def without_pending_key(state: CAState) -> CAState:
-    """Discard the key of the CSR, so that no restore brings it back."""
-    if state.pending_key is UNSET:
-        return state
-    removals = removals_of(state)
-    discarded = (*removals.discarded_keys, state.pending_key.public_key)
-    return with_removals(replace(state, pending_key=UNSET), replace(removals, discarded_keys=discarded))
-
-
-def pending_after(state: CAState, certificates: Sequence[str]) -> PendingKey | UnsetType:
-    """Return the key of the CSR, unless one of the certificates has it. A parser could differ between releases."""
-    if state.pending_key is UNSET:
-        return UNSET
-    for pem in certificates:
-        body = "".join(line for line in pem.splitlines() if "-" not in line)
-        with suppress(ValueError):
-            if state.pending_key.public_key in binascii.a2b_base64(body):
-                return UNSET
-    return state.pending_key
-
-
-def distrusted(root: CARoot, at: int) -> CARoot:
-    """Return a root without its key, marked as compromised."""
-    return replace(root, sealed_key=None, key_name=UNSET, distrusted_at=at)
+def after_theft(state: CAState, theft: Theft) -> CAState:
+    """Apply the rule of each member for a compromised root key, so that the thief's copy of the disk becomes useless."""
+    for member in MEMBERS.values():
+        state = member.theft(state, theft)
+    return state

@@ -289,7 +289,7 @@ class Reseal(_Command, frozen=True):
 
     at: int
     expect_index: Index  # the state's ``roots_index``
-    values: tuple[tuple[str, Sealed], ...]  # names as in ``state.machine.sealing``
+    values: tuple[tuple[str, Sealed], ...]  # names as in ``state.machine.members``
 
 
 class RestoreChunk(_Command, frozen=True):

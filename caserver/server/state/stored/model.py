@@ -249,14 +249,16 @@ class GivenRoot(Value, frozen=True):
     pem: str
     below: tuple[str, ...]  # PEM; the certificates of every chain below it
     held: tuple[str, ...] = ()  # those whose keys the cluster or its provider held, if level 3 recorded that
-    had_key: bool = False  # the same for the key of the root
+    had_key: bool = False  # the cluster or its provider held the key of the root itself
     is_cut: bool = False  # level 2 may have forgotten some of ``below``
-    spent: tuple[str, ...] = ()  # ``below`` before its latest return
-    returns: int = 0  # from a withdrawal
+    # The certificates that were in ``below`` when a rotation last returned to this root after a withdrawal. The keys that
+    # the cluster held for them stay barred, although the root is trusted again.
+    spent: tuple[str, ...] = ()
+    returns: int = 0  # number of rotations that have returned to this root after a withdrawal
 
 
 class Removals(Value, frozen=True):
-    """Objects that must not return; ``state.machine.removals`` has the rules and limits."""
+    """Objects that must not return; each member has a row in ``state.machine.removals.KINDS``."""
 
     roots: tuple[BarredRoot, ...] = ()  # that have left the trust bundle
     hosts: Map[str, int] = Map()  # ID of a deleted host -> instant of its creation
@@ -331,7 +333,7 @@ class Grants(Value, frozen=True):
 
 
 class CAState(Value, frozen=True):
-    """Everything that the servers replicate."""
+    """Everything that the servers replicate. Each member has a row of rules in ``state.machine.members``."""
 
     cluster_id: str | None = None  # lower-case UUID
     first_cluster_id: str | None = None  # servers know each other by it; a restore does not change it

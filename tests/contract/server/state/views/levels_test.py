@@ -67,12 +67,16 @@ def test_the_recording_applies_every_command_of_its_level(level):
             ["frame ReadAudit"],
             False,
         ),
-        ("server/state/machine/restore_apply.py", "restored.denied.update(state.denied)", "restored.denied", [], True),
+        ("server/state/machine/restore_rules.py", ".denied.update(restore.cluster.denied)", ".denied", [], True),
     ],
     ids=["member of the state", "member of a request", "behaviour"],
 )
 def test_a_planted_change_of_level_1_is_found(tmp_path, file, old, new, shapes, behaviour):
     altered(tmp_path, "9.0.0", file, old, new)
+    if "state CAState" in shapes:  # without a row for the new member, the machine cannot be imported
+        members = tmp_path / "caserver/server/state/machine/members.py"
+        row = '"planted": Member(restore=Source.SNAPSHOT, theft=unchanged, sealed={}, audit=Audit.OMITTED),'
+        members.write_text(members.read_text().replace('"cluster_id":', f'{row} "cluster_id":'))
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     program = "from tests.testkit.judges.levels import *; print(json.dumps([shape_faults(1), behaviour_faults(1)]))"
 

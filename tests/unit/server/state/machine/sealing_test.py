@@ -2,37 +2,53 @@
 
 from __future__ import annotations
 
-import pytest
-from hypothesis import given, settings
+from collections.abc import Mapping
+from typing import get_args
 
+import pytest
+from immutables import Map
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from caserver.errors import Corrupt
+from caserver.server.authority.upkeep import resealing
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import encode_command
-from caserver.server.state.machine.sealing import erases, keys_in_command
+from caserver.server.state.machine.members import MEMBERS
+from caserver.server.state.machine.sealed_paths import sealed_paths
+from caserver.server.state.machine.sealing import (
+    erases,
+    keys_in_command,
+    keys_in_state,
+    purpose_of,
+    sealed_values,
+    with_sealed_values,
+)
 from caserver.server.state.stored.commands import (
     AbortChange,
     ActivateRoot,
-    AddJWTKeys,
     BeginChange,
     Command,
     DistrustRoot,
     EndCleanup,
     ExpireLeaves,
-    Initialize,
     PruneRoots,
+    RaiseLevel,
     Reseal,
     RestoreChunk,
-    SetConfiguration,
-    SetOwnIntermediate,
     SetPendingKey,
 )
-from caserver.server.state.stored.model import CAState, Index, RootID
+from caserver.server.state.stored.jwt_issuer import JWTIssuer
+from caserver.server.state.stored.model import CAState, Index, KeyName, PendingKey, RootID
 from caserver.server.state.stored.sealed import Sealed, sealed_key_id
+from caserver.server.state.stored.value import Value
+from tests.testkit.builders.examples import Examples
+from tests.testkit.builders.partner_states import signing_key
 from tests.testkit.builders.states import (
     DAY,
     NOW,
     ROOT_IDS,
     applied,
-    commands,
     initialized,
     issue,
     new_root,
@@ -41,31 +57,93 @@ from tests.testkit.builders.states import (
 )
 
 
-@settings(max_examples=40)
-@given(commands)
-def test_finds_the_sealing_keys_of_every_command(command: Command) -> None:
-    match command:
-        case RestoreChunk():
-            assert keys_in_command(encode_command(command)) == set(command.key_ids)
-            return
-        case Initialize():
-            values = [command.sealed_hmac_key, *(value for _, value in command.configuration.secrets)]
-        case BeginChange() | SetConfiguration():
-            values = [value for _, value in command.configuration.secrets]
-        case ActivateRoot():
-            values = [value for value in (command.root.sealed_key,) if value is not None]
-        case SetOwnIntermediate():
-            values = [] if command.sealed_key is None else [command.sealed_key]
-        case SetPendingKey():
-            values = [command.key.sealed_key] if command.key else []
-        case AddJWTKeys():
-            values = [each.sealed for each in command.keys]
-        case Reseal():
-            values = [value for _, value in command.values]
-        case _:
-            values = []
+@pytest.mark.parametrize("declared", [each for each in get_args(Command) if each is not RestoreChunk])
+def test_finds_the_sealing_keys_of_every_command(declared: type[Command]) -> None:
+    examples = Examples()
+    command = RaiseLevel(NOW, 2) if declared is RaiseLevel else examples.of(declared)
 
-    assert keys_in_command(encode_command(command)) == {sealed_key_id(value) for value in values}
+    assert keys_in_command(encode_command(command)) == set(map(sealed_key_id, examples.secrets))
+
+
+def test_a_piece_of_a_restore_names_its_keys() -> None:
+    examples = Examples()
+    chunk = examples.of(RestoreChunk)
+
+    assert keys_in_command(encode_command(chunk)) == {*chunk.key_ids, *map(sealed_key_id, examples.secrets)}
+
+
+def test_a_key_in_a_device_needs_no_sealing_key() -> None:
+    pending = PendingKey(Sealed(b""), b"public", "CSR", KeyName("pkcs11", "label"))
+
+    assert not keys_in_command(encode_command(SetPendingKey("r", NOW, pending)))
+    assert not sealed_values(CAState(pending_key=pending))
+
+
+def test_every_secret_of_the_state_has_its_own_name_and_uses_its_key() -> None:
+    examples = Examples()
+    state = examples.state()
+
+    assert sorted(sealed_values(state).values()) == sorted(examples.secrets)
+    assert keys_in_state(state) == {*map(sealed_key_id, examples.secrets), *state.restoring.key_ids}
+
+
+def test_every_secret_can_be_resealed_and_then_leaves_the_log() -> None:
+    examples = Examples()
+    state = examples.state()
+    names = {value: name for name, value in sealed_values(state).items()}
+
+    for value, path in examples.secrets.items():
+        after = applied(state, Reseal(NOW, state.roots_index, ((names[value], Sealed(b"resealed")),)))
+
+        assert examples.secrets_in(after).keys() == examples.secrets.keys() - {value}, path
+        assert replace(with_sealed_values(after, {names[value]: value}), index=state.index) == state, path
+        assert erases(state, after), path
+
+
+def test_names_and_purposes_stay_as_released() -> None:
+    state = begun(rotated(with_operator_key(), ROOT_IDS[2], cleanup_not_before=NOW))
+    pending = PendingKey(Sealed(b"sealed"), b"", "CSR")
+    state = replace(state, pending_key=pending, jwt=JWTIssuer(keys=(signing_key("k1"),)))
+
+    assert {name: purpose_of(name) for name in sealed_values(state)} == {
+        "hmac": "acl/hmac-key",
+        **{f"root/{each}": f"ca-root/{each}" for each in ROOT_IDS},
+        "configuration/5/PrivateKey": "ca-configuration/PrivateKey",
+        "change/x/PrivateKey": "ca-configuration/PrivateKey",
+        "cleanup/1b:1b/2/PrivateKey": "ca-configuration/PrivateKey",
+        "csr/e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855": "ca-csr-key",
+        "jwt/k1": "jwt-key/k1",
+    }
+
+
+def test_the_leader_reseals_each_kind_of_value_for_the_purpose_of_its_row() -> None:
+    for kind in (naming.kind for member in MEMBERS.values() for naming in member.sealed.values()):
+        assert resealing.purpose_of(f"{kind}/PrivateKey") == purpose_of(f"{kind}/PrivateKey")
+
+
+@pytest.mark.parametrize("name", ["later/1", "configuration/5/Later"])
+def test_an_unknown_name_has_no_purpose(name: str) -> None:
+    with pytest.raises(Corrupt, match="this release does not know"):
+        purpose_of(name)
+
+
+class Nested(Value, frozen=True):
+    plain: bytes
+    table: Map[str, tuple[tuple[int, Sealed | None], ...]] | UnsetType = UNSET
+
+
+def test_a_secret_is_found_within_maps_tuples_and_unions() -> None:
+    (path,) = sealed_paths(Nested | None)
+    value = Nested(b"plain", Map({"a": ((1, b"secret"), (2, None))}))
+
+    assert (str(path), path.read(value), path.read(Nested(b"plain")), path.read(None)) == ("table", [b"secret"], [], [])
+    assert path.rewrite(value, lambda _, owners: owners[1:]).table["a"] == ((1, ("a", 1)), (2, None))
+
+
+@pytest.mark.parametrize("declared", [list[Sealed], Mapping[str, Nested], Map[Sealed, int]])
+def test_a_secret_in_another_container_is_refused(declared: object) -> None:
+    with pytest.raises(TypeError, match="cannot be resealed"):
+        sealed_paths(declared)
 
 
 SECRET = b"sealed-operator-key"
