@@ -1,10 +1,15 @@
-"""Describes changes for the audit trail: old and new values, never a secret."""
+"""Describes changes for the audit trail: old and new values, never a secret.
+
+Every command is in ``ROUTINE`` or has a topic in ``_TOPICS``; otherwise the import fails. The rows in
+``state.machine.members`` decide which members of the state a line can show.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, assert_never
+from enum import Enum, auto
+from typing import Any, assert_never, get_args
 
 import structlog
 from msgspec import structs, to_builtins
@@ -16,12 +21,17 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.state.machine.claims import NO_GRANT, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.federation_apply import partner_named
+from caserver.server.state.machine.members import MEMBERS, Audit
+from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.settings.configuration import secret_purpose
-from caserver.server.state.stored.acl import ACLState, Policy, Token
+from caserver.server.state.stored.acl import Policy, Token
 from caserver.server.state.stored.commands import (
     AbortChange,
     ACLBootstrap,
     ACLInitialize,
+    ActivateRoot,
+    AddJWTKeys,
+    AddPartner,
     BeginChange,
     BeginReturn,
     BeginRevocation,
@@ -32,8 +42,12 @@ from caserver.server.state.stored.commands import (
     DeletePolicy,
     DeleteToken,
     DistrustRoot,
+    DropLinks,
     EndCleanup,
+    EndRevocation,
     ExpireLeaves,
+    Initialize,
+    InitializeWithDomain,
     IssueHeldLeaves,
     IssueLeaves,
     LoginCommand,
@@ -43,15 +57,24 @@ from caserver.server.state.stored.commands import (
     RaiseSequence,
     RecordSerials,
     RefreshPartner,
+    RemovePartner,
     RenewService,
+    Reseal,
     RestoreAbort,
     RestoreChunk,
     RestoreCommit,
     SetACLMode,
     SetAuthMethod,
     SetBindingRule,
+    SetConfiguration,
+    SetCSR,
     SetDenied,
     SetHost,
+    SetIntermediate,
+    SetJWTSettings,
+    SetOwnIntermediate,
+    SetPartnerServices,
+    SetPendingKey,
     SetPolicy,
     SetServiceGrant,
     SetToken,
@@ -67,15 +90,57 @@ ROUTINE = (IssueLeaves, IssueHeldLeaves, RecordSerials, ExpireLeaves, RestoreChu
 _log = structlog.get_logger("caserver.audit")
 
 
+class _Topic(Enum):
+    """The part of the state whose old and new values the line about a command shows."""
+
+    CA = auto()  # roots, keys and configuration
+    CLUSTER = auto()  # the same, with the numbers of tokens and policies
+    MODES = auto()  # the cluster level and the ACL mode
+    TOKEN = auto()
+    POLICY = auto()
+    AUTH_METHOD = auto()
+    BINDING_RULE = auto()
+    HOST = auto()
+    SERVICE = auto()
+    PARTNER = auto()
+
+
+_TOPICS: Mapping[type[Command], _Topic] = {
+    **dict.fromkeys((Initialize, InitializeWithDomain, SetConfiguration, Reseal), _Topic.CA),
+    **dict.fromkeys((BeginChange, BeginReturn, ActivateRoot, AbortChange, EndCleanup), _Topic.CA),
+    **dict.fromkeys((SetIntermediate, SetOwnIntermediate, SetPendingKey, SetCSR), _Topic.CA),
+    **dict.fromkeys((PruneRoots, DistrustRoot, DropLinks, BeginRevocation, EndRevocation), _Topic.CA),
+    **dict.fromkeys((SetJWTSettings, AddJWTKeys, RenewService), _Topic.CA),
+    **dict.fromkeys((ACLInitialize, RestoreCommit), _Topic.CLUSTER),
+    **dict.fromkeys((RaiseLevel, SetACLMode), _Topic.MODES),
+    **dict.fromkeys((ACLBootstrap, SetToken, DeleteToken), _Topic.TOKEN),
+    **dict.fromkeys((SetPolicy, DeletePolicy), _Topic.POLICY),
+    **dict.fromkeys((SetAuthMethod, DeleteAuthMethod), _Topic.AUTH_METHOD),
+    **dict.fromkeys((SetBindingRule, DeleteBindingRule), _Topic.BINDING_RULE),
+    **dict.fromkeys((SetHost, DeleteHost), _Topic.HOST),
+    **dict.fromkeys((SetDenied, SetServiceGrant), _Topic.SERVICE),
+    **dict.fromkeys((AddPartner, SetPartnerServices, RemovePartner, RefreshPartner), _Topic.PARTNER),
+}
+require_rows(
+    "the audit trail",
+    declared=(each.__name__ for each in get_args(Command)),
+    rows=(each.__name__ for each in (*ROUTINE, *_TOPICS)),
+)
+# The members that no line shows, each with its value in an empty state.
+_OMITTED = {name: getattr(CAState(), name) for name, member in MEMBERS.items() if member.audit is Audit.OMITTED}
+
+
 def described(command: Command, before: CAState, after: CAState | None, keyring: Keyring) -> dict[str, object]:
     """Return the fields of the line about a command; ``after`` is None if the outcome is unknown."""
-    fields: dict[str, object] = {"operation": type(command).__name__, **_subject(command)}
+    subject = _subject(command)
+    fields: dict[str, object] = {"operation": type(command).__name__, **subject}
     if request_id := getattr(command, "request_id", ""):
         fields["request_id"] = request_id
     if after is None:
         return {**fields, "outcome": "unknown"}
     try:
-        old, new = _settings(command, before, keyring), _settings(command, after, keyring)
+        topic = _TOPICS[type(command)]
+        old, new = _settings(topic, subject, before, keyring), _settings(topic, subject, after, keyring)
     except Exception:  # noqa: BLE001 - the change is in force, so its caller must not get an error
         _log.exception("the audit trail lacks the values of a change", operation=fields["operation"])
         return fields
@@ -127,27 +192,39 @@ def _ca_subject(command: Command) -> dict[str, Any]:
             return {}
 
 
-def _settings(command: Command, state: CAState, keyring: Keyring) -> Mapping[str, object]:
-    """Return the part of the state that the command can change."""
-    if isinstance(command, LoginCommand):
-        return _login_settings(command, state.acl)
-    if isinstance(command, PartnerCommand | RefreshPartner):
-        return _partner(partner_named(state, command.trust_domain))
-    match command:
-        case SetToken() | ACLBootstrap() | DeleteToken():
-            return _token(state.acl.tokens.get(_subject(command)["token"]))
-        case SetPolicy() | DeletePolicy():
-            return _policy(state.acl.policies.get(_subject(command)["policy"]))
-        case SetDenied(service=service) | SetServiceGrant(service=service):
-            grant = grants_of(state).services.get(service, NO_GRANT)
-            return {"denied": service in state.denied, "names": _names(grant.claims), "ttl": grant.ttl or None}
-        case RaiseLevel() | SetACLMode():
-            return {"level": state.level, "mode": state.acl.mode and str(state.acl.mode)}
-        case ACLInitialize() | RestoreCommit():
-            counts = {"tokens": len(state.acl.tokens), "policies": len(state.acl.policies)}
-            return {**_authority(state, keyring), **counts, "mode": state.acl.mode and str(state.acl.mode)}
-        case _:
+def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState, keyring: Keyring) -> Mapping[str, object]:  # noqa: C901, PLR0911 - one case for each topic
+    """Return the values of a topic in one state. ``subject`` names the token, host or other object of the command."""
+    state = structs.replace(state, **_OMITTED)
+    acl = state.acl
+    match topic:
+        case _Topic.CA:
             return _authority(state, keyring)
+        case _Topic.CLUSTER:
+            counts = {"tokens": len(acl.tokens), "policies": len(acl.policies)}
+            return {**_authority(state, keyring), **counts, "mode": acl.mode and str(acl.mode)}
+        case _Topic.MODES:
+            return {"level": state.level, "mode": acl.mode and str(acl.mode)}
+        case _Topic.TOKEN:
+            return _token(acl.tokens.get(subject["token"]))
+        case _Topic.POLICY:
+            return _policy(acl.policies.get(subject["policy"]))
+        case _Topic.AUTH_METHOD:
+            return _auth_method(acl.auth_method(subject["auth_method"]))
+        case _Topic.BINDING_RULE:
+            return _without_indexes(acl.binding_rules.get(subject["binding_rule"]))
+        case _Topic.HOST:
+            return _host(acl.host(subject["host"]))
+        case _Topic.SERVICE:
+            return _service(state, subject["service"])
+        case _Topic.PARTNER:
+            return _partner(partner_named(state, subject["partner"]))
+        case _:
+            assert_never(topic)
+
+
+def _service(state: CAState, service: str) -> Mapping[str, object]:
+    grant = grants_of(state).services.get(service, NO_GRANT)
+    return {"denied": service in state.denied, "names": _names(grant.claims), "ttl": grant.ttl or None}
 
 
 def _names(claims: tuple[Claim, ...]) -> tuple[str, ...] | None:
@@ -180,24 +257,24 @@ def _login_subject(command: LoginCommand) -> dict[str, Any]:
             assert_never(command)
 
 
-def _login_settings(command: LoginCommand, acl: ACLState) -> Mapping[str, object]:
-    ((_, subject), *_) = _login_subject(command).items()
-    match command:
-        case SetAuthMethod() | DeleteAuthMethod():
-            method = acl.auth_method(subject)
-            found: object = method and structs.replace(method, config=public_part(method.config))
-        case SetBindingRule() | DeleteBindingRule():
-            found = acl.binding_rules.get(subject)
-        case SetHost() | DeleteHost():
-            host = acl.host(subject)
-            if host is None:
-                return {}
-            optional = {name: value for name in ("name", "uses", "joined_with") if (value := getattr(host, name))}
-            optional["names"] = _names(host.claims or ())
-            return {"services": host.services, "joined": host.expires_at is None, **optional}
-        case _:
-            assert_never(command)
-    return {} if found is None else {name: value for name, value in to_builtins(found).items() if "index" not in name}
+def _auth_method(method: AuthMethod | None) -> Mapping[str, object]:
+    if method is None:
+        return {}
+    return _without_indexes(structs.replace(method, config=public_part(method.config)))
+
+
+def _without_indexes(item: AuthMethod | BindingRule | None) -> Mapping[str, object]:
+    if item is None:
+        return {}
+    return {name: value for name, value in to_builtins(item).items() if "index" not in name}
+
+
+def _host(host: Host | None) -> Mapping[str, object]:
+    if host is None:
+        return {}
+    optional = {name: value for name in ("name", "uses", "joined_with") if (value := getattr(host, name))}
+    optional["names"] = _names(host.claims or ())
+    return {"services": host.services, "joined": host.expires_at is None, **optional}
 
 
 def _partner(partner: Partner | None) -> Mapping[str, object]:

@@ -1,0 +1,161 @@
+"""The effect of each row of ``MEMBERS``, on a state in which every declared member is set.
+
+Each test expects the safe behaviour of every member, and names the exceptions. So a new member fails here until its row is
+safe, or until somebody adds it to the exceptions with a reason.
+"""
+
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+
+from caserver.server.audit.changes import ROUTINE, described
+from caserver.server.state.machine.members import MEMBERS, Audit
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.machine.rows import require_rows
+from caserver.server.state.stored.commands import (
+    ActivateRoot,
+    BeginChange,
+    Command,
+    DistrustRoot,
+    RemovePartner,
+    SetDenied,
+)
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
+from tests.testkit.builders.examples import Examples
+from tests.testkit.builders.states import NOW, applied, new_root, stored
+from tests.testkit.rigs.nodes import KEYRING
+
+NAMES = set(CAState.__struct_fields__)
+EMPTY = CAState()
+COUNTERS = {"index", "restored_index", "roots_index", "leaves_index", "ca_epoch", "epoch_given", "sequence"}
+
+
+def differing(one, other):
+    return {name for name in NAMES if getattr(one, name) != getattr(other, name)}
+
+
+def test_every_member_has_a_row():
+    assert MEMBERS.keys() == NAMES
+
+
+@pytest.mark.parametrize(
+    ("rows", "message"),
+    [("a", "needs a row for 'b'"), ("abc", "too many for 'c'"), ("abb", "too many for 'b'")],
+)
+def test_a_table_needs_exactly_one_row_for_each_name(rows, message):
+    with pytest.raises(TypeError, match=message):
+        require_rows("table", declared="ab", rows=rows)
+
+
+def distrust_former_root(state):
+    return state.roots[1], applied(state, DistrustRoot("theft", NOW, state.roots[1].id))
+
+
+def distrust_active_root(state):
+    root, configuration = state.active_root, state.configuration
+    begin = BeginChange("theft", NOW, configuration.modify_index, state.ca_epoch, stored(), distrusts=root.id)
+    return root, applied(state, begin, ActivateRoot("theft", NOW, state.ca_epoch, new_root(), NOW))
+
+
+THEFTS = pytest.mark.parametrize("theft", [distrust_former_root, distrust_active_root])
+
+
+@THEFTS
+def test_a_theft_erases_every_secret_that_the_cluster_can_replace(theft):
+    examples = Examples()
+    stolen, after = theft(replace(examples.state(), change=None))
+
+    assert set(examples.secrets_in(after).values()) <= {
+        "roots.sealed_key",  # of other roots
+        "sealed_hmac_key",  # another key would end all tokens
+        "configuration.stored.secrets",  # only the operator can replace these two
+        "cleanups.configuration.secrets",
+    }
+    assert not examples.secrets_in(CAState(roots=(after.root(stolen.id),)))
+
+
+def test_a_theft_changes_nothing_but_keys():
+    before = replace(Examples().state(), change=None)
+    examples = Examples()
+    holders = {path.partition(".")[0] for path in examples.secrets_in(examples.state()).values()}
+
+    _, after = distrust_former_root(before)
+
+    assert differing(before, after) - holders - COUNTERS == {"requests", "removals"}
+
+
+def test_a_theft_drops_a_cleanup_that_only_holds_a_copy_of_the_key():
+    state = replace(Examples().state(), change=None)
+    at_backend = replace(state.cleanups[0], root_id=state.roots[1].id)
+    of_other_root = replace(state.cleanups[1], backend=())
+    state = replace(state, cleanups=(at_backend, replace(at_backend, backend=()), of_other_root))
+
+    _, after = distrust_former_root(state)
+
+    assert [each for each in after.cleanups if each in state.cleanups] == [at_backend, of_other_root]
+
+
+@THEFTS
+def test_no_restore_brings_back_a_secret_that_a_theft_has_erased(theft):
+    examples = Examples()
+    backup = replace(examples.state(), change=None)
+    _, state = theft(backup)
+    erased = examples.secrets_in(backup).keys() - examples.secrets_in(state).keys()
+
+    for _ in range(2):
+        state = restored_state(state, backup, NOW)
+        assert {path for value, path in examples.secrets_in(state).items() if value in erased} == set()
+
+
+def test_a_new_cluster_gets_every_member_from_a_backup():
+    after = restored_state(CAState(raised_to=HIGHEST_LEVEL), Examples().state(), NOW)
+
+    # Work in progress ends, and no client repeats a request in another cluster.
+    assert NAMES - differing(after, EMPTY) == {"change", "restoring", "requests"}
+
+
+def test_a_backup_of_the_same_ca_replaces_few_members_without_a_rule():
+    backup = Examples().state()
+    cluster = replace(Examples(10_000).state(), cluster_id=backup.cluster_id, removals=backup.removals)
+
+    after = restored_state(cluster, backup, NOW)
+
+    assert differing(cluster, backup) - differing(after, backup) == {
+        "chosen_domain",  # it never changes within one CA
+        "sealed_hmac_key",  # the same
+        "ledger",  # these two belong to the restored roots
+        "revocation",
+    }
+
+
+def members_in_audit_lines():
+    """Return the members whose value has an effect on the line of any command."""
+    examples = Examples()
+    state = examples.state()
+    state = replace(state, configuration=replace(state.configuration, stored=stored()))
+    commands = [examples.of(each) for each in get_args(Command) if each not in ROUTINE]
+    commands += [SetDenied("r", NOW, service, True) for service in (*state.denied, *state.grants.services)]
+    commands += [RemovePartner("r", NOW, 0, domain) for domain in state.federation.partners]
+    shown = set()
+    for name in NAMES:
+        without = replace(state, **{name: getattr(EMPTY, name)})
+        lines = [described(command, without, state, KEYRING) for command in commands]
+        assert not [path for value, path in examples.secrets.items() if value.decode() in repr(lines)]
+        if any("changed" in line for line in lines):
+            shown.add(name)
+    return shown
+
+
+def test_the_audit_trail_shows_exactly_the_members_whose_rows_say_so():
+    assert members_in_audit_lines() == {name for name, member in MEMBERS.items() if member.audit is Audit.SHOWN}
+
+
+def test_the_audit_trail_shows_every_decision():
+    assert NAMES - members_in_audit_lines() == {
+        *COUNTERS,
+        *("cluster_id", "first_cluster_id", "chosen_domain", "sealed_hmac_key"),  # set once, or by a restore
+        *("requests", "restoring"),  # work in progress
+        *("ledger", "cleanups", "revocation", "removals"),  # the lines of their commands name each entry
+    }
