@@ -1,0 +1,52 @@
+"""Below its level, a feature has no effect on the state. Otherwise two releases would compute different states."""
+
+import pytest
+from immutables import Map
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
+
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
+from tests.testkit.builders.examples import Examples, fields
+from tests.testkit.builders.histories import members_of_level, varied_steps
+from tests.testkit.builders.states import NOW, initialized
+
+PARTS = 3  # of a recording, so that each test is short
+
+
+def members_set(value, before):
+    """Yield the pairs of struct and member that have bytes in ``value``, except in parts that it shares with ``before``."""
+    if value is before:
+        return
+    if isinstance(value, Struct):
+        for each in fields(type(value)):
+            member = getattr(value, each.name)
+            if member is not UNSET and each.name != "derived":  # that one is never stored
+                yield type(value).__name__, each.encode_name
+                yield from members_set(member, getattr(before, each.name, None))
+    elif isinstance(value, Map):
+        for key, item in value.items():
+            yield from members_set(item, before.get(key) if isinstance(before, Map) else None)
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from members_set(item, None)
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL))
+def test_no_command_sets_a_member_of_a_later_level(level, part):
+    known = members_of_level(level)
+
+    for before, command, after in varied_steps(level, runs=slice(part, None, PARTS)):
+        assert set(members_set(after, before)) - known == set(), command
+
+
+def test_a_restore_at_the_first_level_has_no_rule_for_later_members():
+    snapshot = replace(Examples().state(), cluster_id=initialized().cluster_id)
+    cluster = replace(Examples(10_000).state(), cluster_id=snapshot.cluster_id, raised_to=UNSET)
+    later = [name for name in CAState.__struct_fields__ if ("CAState", name) not in members_of_level(1)]
+
+    after = restored_state(cluster, snapshot, NOW)
+
+    assert [name for name in later if getattr(after, name) != getattr(snapshot, name)] == ["raised_to"]
