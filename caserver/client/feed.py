@@ -20,7 +20,7 @@ from msgspec import Struct, field
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities, Leaf, read_leaf
-from caserver.client.model.answer import RootsAnswer, read_shown
+from caserver.client.model.answer import RootsAnswer, read_roots
 from caserver.client.model.bundles import refusal
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import names_of
@@ -141,7 +141,7 @@ class Feed:
         if any(text for subject, text in self._problems.items() if subject != _PARTNERS):
             return True
         awaits_bundles = memory.lacks_bundles and not self.bundles_problem
-        return memory.shown is not None and not (memory.lacks_grants or awaits_bundles or self._due())
+        return memory.last_answer is not None and not (memory.lacks_grants or awaits_bundles or self._due())
 
     def subscribe(self, callback: Callable[[Identities], object]) -> None:
         """Call ``callback`` in a thread of the feed with each later snapshot, in order. It must return at once."""
@@ -160,7 +160,7 @@ class Feed:
         memory = self._memory
         if memory.identities.leaves.get(leaf.service, leaf).chain[0] != leaf.chain[0]:
             return 0.0
-        return max(0.0, memory.due.get(leaf.service, inf) - self._clock.monotonic()) if self._shown() else inf
+        return max(0.0, memory.due.get(leaf.service, inf) - self._clock.monotonic()) if self._usable_roots() else inf
 
     @property
     def bundles_problem(self) -> str:
@@ -212,30 +212,30 @@ class Feed:
 
     def _until_order(self) -> float:
         """Return the seconds until the next order."""
-        due = self._memory.due.values() if self._shown() else ()
+        due = self._memory.due.values() if self._usable_roots() else ()
         return max(min(due, default=inf) - self._clock.monotonic(), 0.0)
 
     def _check(self, answer: Answer) -> None:
         """Raise ClientError if the roots in an answer must not be used."""
         try:
-            check(self._memory, read_shown(answer), self._now())
+            check(self._memory, read_roots(answer), self._now())
         except ClientError:
             self._advance(Refused())
             raise
 
     def _learn(self, answer: Answer) -> int:
         """Take the roots in an answer, and return its index."""
-        shown = read_shown(answer)
+        roots = read_roots(answer)
         with self._changed:
             had_lost_root = self._memory.has_lost_root
-            self._advance(shown)
+            self._advance(roots)
             self._note({_BUNDLE: ""})
             if self._memory.has_lost_root and not had_lost_root:
                 _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
-            if shown.bundles and not self._follows_bundles:
+            if roots.bundles and not self._follows_bundles:
                 self._follows_bundles = True
                 self._servers.runtime.start_thread(partial(self._keep, self._follow_bundles), THREADS)
-        return shown.index
+        return roots.index
 
     # -- bundles of partners, and keys of JWT-SVIDs
 
@@ -260,15 +260,15 @@ class Feed:
     def _fetch_bundles(self, *, has_token: bool) -> str:
         """Return why a part of the answer is not used; empty if all is."""
         memory, self._is_permitted = self._memory, False
-        if memory.shown is None or not memory.shown.bundles:
+        if memory.last_answer is None or not memory.last_answer.bundles:
             self._refused = frozenset()
             return ""
-        domain, held = memory.shown.trust_domain, memory.shown_ca.bundles
+        domain, held = memory.last_answer.trust_domain, memory.servers_ca.bundles
         answer = fetch_bundles(self._servers, domain, [*memory.services], held, has_token=has_token)
         with self._changed:
             self._refused = frozenset(answer.refused)
-            self._advance(Fetched(answer, memory.shown))
-        removed = self._memory.shown_ca.bundles.removed
+            self._advance(Fetched(answer, memory.last_answer))
+        removed = self._memory.servers_ca.bundles.removed
         reasons = ((each.trust_domain, refusal(each, domain, removed)) for each in answer.partners if each.services)
         return "; ".join(f"the partner {partner!r} is not followed: {why}" for partner, why in reasons if why)
 
@@ -303,23 +303,23 @@ class Feed:
             self._check_clock()
             with self._changed:
                 self._advance(None)
-                shown, services = self._shown(), self._due()[:BATCH_MAX]
-            if shown is not None and services:
-                is_signed, orders = self._order(shown, services), orders + 1
+                roots, services = self._usable_roots(), self._due()[:BATCH_MAX]
+            if roots is not None and services:
+                is_signed, orders = self._order(roots, services), orders + 1
                 may_be_foreign = self.identities.trust is None and orders > 1
                 if may_be_foreign or (not is_signed and self._memory.clock.differs(self._now())):
                     self._servers.move_on()  # this server may belong to another CA, or have a wrong clock
-            elif shown is not None:
-                self._keep_token(shown)
+            elif roots is not None:
+                self._keep_token(roots)
             self._await_work()
 
-    def _shown(self) -> RootsAnswer | None:
+    def _usable_roots(self) -> RootsAnswer | None:
         """Return the last roots, unless the servers have failed since.
 
         The first attempt for the bundles must have ended, too, so that the first files are complete.
         """
-        is_early = self._memory.shown_ca.bundles_version is None and not self.bundles_problem
-        return None if is_early or self._problems.get(_BUNDLE) else self._memory.shown
+        is_early = self._memory.servers_ca.bundles_version is None and not self.bundles_problem
+        return None if is_early or self._problems.get(_BUNDLE) else self._memory.last_answer
 
     def _due(self) -> list[str]:
         """Return the services that need a leaf now, the most urgent first."""
@@ -329,7 +329,7 @@ class Feed:
     def _await_work(self) -> None:
         """Wait until a leaf is due, something has changed, or for one tick."""
         with self._changed:
-            now, due = self._clock.monotonic(), self._memory.due.values() if self._shown() else ()
+            now, due = self._clock.monotonic(), self._memory.due.values() if self._usable_roots() else ()
             if not self._closed:
                 self._changed.wait(max(0.0, min([now + _TICK, *due]) - now))
 
@@ -341,13 +341,13 @@ class Feed:
             self._servers.move_on()
             return
         problems = {
-            name: text for name in memory.services if memory.shown and (text := time_problem(memory, name, now))
+            name: text for name in memory.services if memory.last_answer and (text := time_problem(memory, name, now))
         }
         if problems and not self._untimely:
             _log.warning("invalid certificates for %s: %s", _listed([*problems]), next(iter(problems.values())))
         self._untimely = bool(problems)
 
-    def _keep_token(self, shown: RootsAnswer) -> None:
+    def _keep_token(self, roots: RootsAnswer) -> None:
         """Log in between renewals, too, so that a refusal shows long before a leaf expires."""
         try:
             token = self._servers.log_in()
@@ -355,22 +355,22 @@ class Feed:
             self._note({_TOKEN: str(exc)})
         else:
             self._note({_TOKEN: ""})
-            self._follow_grants(shown, token)
+            self._follow_grants(roots, token)
 
-    def _follow_grants(self, shown: RootsAnswer, token: Secret | None) -> None:
+    def _follow_grants(self, roots: RootsAnswer, token: Secret | None) -> None:
         """Ask for the grants after a change, or with another token: a join makes this machine another host.
 
         A failed question is repeated with the next roots. No order is under way in this thread.
         """
-        if shown is self._asked_grants:
+        if roots is self._asked_grants:
             return
-        self._asked_grants = shown
+        self._asked_grants = roots
         try:
-            if shown.grants and (self._memory.lacks_grants or token != self._granted_to):
+            if roots.grants and (self._memory.lacks_grants or token != self._granted_to):
                 revisions = dict(self._revisions([*self._memory.services]))
                 for service in self._memory.services.keys() - revisions.keys():  # the answer leaves them out
                     self._servers.forbidden("service:write", service)
-                self._advance(Granted(revisions, shown.grants))
+                self._advance(Granted(revisions, roots.grants))
         except ClientError as exc:
             self._note({_GRANTS: str(exc)})
         else:
@@ -388,12 +388,12 @@ class Feed:
             except ValueError as exc:
                 raise ClientError("the server answered something else than grants") from exc
 
-    def _order(self, shown: RootsAnswer, services: Sequence[str]) -> bool:
+    def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
-        csrs = [make_csr(key, _spiffe_id(shown, service)) for service, key in private_keys.items()]
+        csrs = [make_csr(key, _spiffe_id(roots, service)) for service, key in private_keys.items()]
         query = urlencode(
-            self._holder | ({REPORTER: self._reporter.announced} if self._reporter and shown.reports else {})
+            self._holder | ({REPORTER: self._reporter.announced} if self._reporter and roots.reports else {})
         )
         path = "/v1/connect/ca/sign" + (query and f"?{query}")
         try:
@@ -405,7 +405,7 @@ class Feed:
             self._failed(dict.fromkeys(services, str(exc)), retry_after, is_outage=is_outage(exc))
             return False
         self._note({_TOKEN: ""})
-        return self._receive(shown, private_keys, results)
+        return self._receive(roots, private_keys, results)
 
     def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""
@@ -489,8 +489,8 @@ def _log_lost_names(former: Mapping[str, Leaf], new: Mapping[str, Leaf]) -> None
             _log.warning("the new leaf of %s lacks %s; if clients need that, see `caserver help names`", service, lost)
 
 
-def _spiffe_id(shown: RootsAnswer, service: str) -> str:
-    return ServiceID(shown.trust_domain, shown.datacenter, service).uri
+def _spiffe_id(roots: RootsAnswer, service: str) -> str:
+    return ServiceID(roots.trust_domain, roots.datacenter, service).uri
 
 
 def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:

@@ -98,7 +98,7 @@ class Reporter:
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
         self._changed = servers.runtime.condition()  # guards everything below
-        self._shown: RootsAnswer | None = None  # None while the servers fail
+        self._roots: RootsAnswer | None = None  # None while the servers fail
         self._caller: object = None
         self._supplies: Mapping[str, _Supply] = {}
         self._effects: Mapping[str, Effect] = {}
@@ -119,20 +119,20 @@ class Reporter:
 
     def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
         """Take the state of the feed. ``failing`` are the services whose last order has failed."""
-        shown = memory.shown if is_connected and memory.shown and memory.shown.reports else None
-        supplies = _supplies(memory, shown, now, failing) if shown else {}
+        roots = memory.last_answer if is_connected and memory.last_answer and memory.last_answer.reports else None
+        supplies = _supplies(memory, roots, now, failing) if roots else {}
         version, caller = memory.identities.version, self._servers.caller
         with self._changed:
-            if shown is self._shown and (supplies, version, caller) == (self._supplies, self._version, self._caller):
+            if roots is self._roots and (supplies, version, caller) == (self._supplies, self._version, self._caller):
                 return
             if caller != self._caller:  # for the servers, this is another holder
                 self._sent = {name: each for name, each in self._sent.items() if each.caller == caller}
                 self._retry_at = -inf
-            if shown is not None and shown is not self._shown:
-                self._sent = {name: each for name, each in self._sent.items() if each.header == shown.reports}
-            self._shown, self._supplies, self._version, self._caller = shown, supplies, version, caller
+            if roots is not None and roots is not self._roots:
+                self._sent = {name: each for name, each in self._sent.items() if each.header == roots.reports}
+            self._roots, self._supplies, self._version, self._caller = roots, supplies, version, caller
             self._changed.notify_all()
-            if shown is not None and not self._has_started:
+            if roots is not None and not self._has_started:
                 self._has_started = True
                 self._servers.runtime.start_thread(self._run, THREAD)
 
@@ -265,7 +265,7 @@ class OwnReporter(Reporter):
             self.finish(_CLOSE_WITHIN)
 
 
-def _supplies(memory: Memory, shown: RootsAnswer, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
+def _supplies(memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
     found, time = {}, memory.clock.at(now)
     for name, service in memory.services.items():
         if (held := service.newest) is None:
@@ -274,7 +274,7 @@ def _supplies(memory: Memory, shown: RootsAnswer, now: Now, failing: Collection[
         if held.is_valid(time, SKEW) and not held.is_valid(now.wall):
             obstacle = Obstacle.WRONG_CLOCK
         left = memory.due[name] - now.monotonic
-        is_moving = left <= shown.window and is_outdated(held, shown.signing)
+        is_moving = left <= roots.window and is_outdated(held, roots.signing)
         found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON, is_moving)
     return found
 

@@ -114,19 +114,19 @@ class RootsAnswer(Struct, frozen=True, rename="pascal"):
         return max((at for name, at in withdrawals.items() if name not in (self.withdrawn or ())), default=0.0)
 
 
-def read_shown(answer: Answer) -> RootsAnswer:
+def read_roots(answer: Answer) -> RootsAnswer:
     """Read the answer of ``/v1/connect/ca/roots``; ClientError if it is malformed or has no active root."""
     headers = answer.headers
     withdrawn, restored = headers["X-Caserver-Withdrawn"], headers["X-Caserver-Restored"]
     returned = _items(headers.get("X-Caserver-Returned", ""))
     try:
-        shown = msgspec.json.decode(answer.body, type=RootsAnswer)
-        if not any(each.active for each in shown.roots):
+        decoded = msgspec.json.decode(answer.body, type=RootsAnswer)
+        if not any(each.active for each in decoded.roots):
             raise ClientError("the server has no active root")
-        for pem in (*(each.pem for each in shown.roots), *shown.intermediates):
+        for pem in (*(each.pem for each in decoded.roots), *decoded.intermediates):
             load_certificate(pem)
         return replace(
-            shown,
+            decoded,
             index=int(headers["X-Consul-Index"]),
             origin=headers.get("X-Caserver-Origin", ""),
             withdrawn=None if withdrawn is None else _items(withdrawn),

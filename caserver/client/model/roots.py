@@ -111,69 +111,69 @@ class KnownCA(Struct, frozen=True):
         """Return whether the CA has withdrawn a root, or may have."""
         return isinstance(self.records.get(name) or self.record(name), Removed | Barred)
 
-    def is_shown(self, shown: RootsAnswer) -> bool:
+    def is_same_ca(self, answer: RootsAnswer) -> bool:
         """Return whether an answer is of this CA, at any time of its life."""
-        return shown.is_of(self.trust_domain, self.origin, self.trusted, lambda root: self.has_dropped(root.name))
+        return answer.is_of(self.trust_domain, self.origin, self.trusted, lambda root: self.has_dropped(root.name))
 
 
-def ca_of(shown: RootsAnswer, ours: KnownCA | None, wanted: str) -> KnownCA:
+def ca_of(answer: RootsAnswer, ours: KnownCA | None, wanted: str) -> KnownCA:
     """Return ``ours``, or a new CA to which the client may move; otherwise ClientError. ``wanted`` is the user's trust domain."""
-    if wanted and shown.trust_domain != wanted:
-        raise ClientError(f'the server has the trust domain {shown.trust_domain}, but trust_domain is "{wanted}"')
-    if ours is not None and ours.is_shown(shown):
+    if wanted and answer.trust_domain != wanted:
+        raise ClientError(f'the server has the trust domain {answer.trust_domain}, but trust_domain is "{wanted}"')
+    if ours is not None and ours.is_same_ca(answer):
         return ours
-    if ours is None or ours.origin == shown.origin == DEV or (wanted and wanted != ours.trust_domain):
-        return KnownCA(shown.trust_domain, shown.origin)
-    if shown.trust_domain == ours.trust_domain:
+    if ours is None or ours.origin == answer.origin == DEV or (wanted and wanted != ours.trust_domain):
+        return KnownCA(answer.trust_domain, answer.origin)
+    if answer.trust_domain == ours.trust_domain:
         raise ClientError(f"the server has another CA for the trust domain {ours.trust_domain}; restore a backup there")
     raise ClientError(
-        f"the server has the trust domain {shown.trust_domain} instead of {ours.trust_domain}; "
-        f'restore a backup there, or accept it with trust_domain = "{shown.trust_domain}"'
+        f"the server has the trust domain {answer.trust_domain} instead of {ours.trust_domain}; "
+        f'restore a backup there, or accept it with trust_domain = "{answer.trust_domain}"'
     )
 
 
-def classify(ca: KnownCA, shown: RootsAnswer) -> News:
+def classify(ca: KnownCA, answer: RootsAnswer) -> News:
     """Return the events between the last answer and this one."""
     news = News(0)
-    if shown.is_restored_since(ca.index, ca.restored):
+    if answer.is_restored_since(ca.index, ca.restored):
         news |= News.RESTORE
-    if shown.withdrawn is None or not all(map(ca.has_dropped, shown.withdrawn)):
+    if answer.withdrawn is None or not all(map(ca.has_dropped, answer.withdrawn)):
         news |= News.WITHDRAWAL
     return news
 
 
-def followed(ca: KnownCA, shown: RootsAnswer, now: Now, *, is_late: bool) -> KnownCA:
+def followed(ca: KnownCA, answer: RootsAnswer, now: Now, *, is_late: bool) -> KnownCA:
     """Return the CA after one of its answers; ClientError if it signs with a root that it has removed.
 
     ``is_late`` means that the client did not run just before, so others may have known the news for long, or not at all.
     """
-    ca, shown = _after_returns(ca, shown)
-    news, barred = classify(ca, shown), _newly_barred(ca, shown, now)
+    ca, answer = _after_returns(ca, answer)
+    news, barred = classify(ca, answer), _newly_barred(ca, answer, now)
     kept = {name: each for name, each in ca.records.items() if not name.startswith(tuple(barred))}
     marked = replace(ca, records=kept | barred)
-    listed = {each.name: each.der for each in shown.roots if _may_be_listed(marked.record(each.name), each)}
-    if shown.active.name not in listed:
+    listed = {each.name: each.der for each in answer.roots if _may_be_listed(marked.record(each.name), each)}
+    if answer.active.name not in listed:
         raise ClientError(
-            f"the server signs with {shown.active}, which the CA has removed since; "
+            f"the server signs with {answer.active}, which the CA has removed since; "
             "after a restore, distrust and withdraw that root again"
         )
     gone: Lost | Removed | None = None  # the next record of a trusted root that the answer lacks
-    if shown.withdrawn is None:
-        gone = Removed(shown.index) if shown.index > ca.index else None  # an older state has removed nothing
-    elif News.WITHDRAWAL not in news or _repeats_withdrawal(ca, shown, is_late=is_late):
+    if answer.withdrawn is None:
+        gone = Removed(answer.index) if answer.index > ca.index else None  # an older state has removed nothing
+    elif News.WITHDRAWAL not in news or _repeats_withdrawal(ca, answer, is_late=is_late):
         wait = 0.0 if listed.keys() <= ca.trusted else LATE_STEP if is_late else STEP
-        gone = _lost(now, wait, shown.window, news) if News.RESTORE in news else ca.lost
+        gone = _lost(now, wait, answer.window, news) if News.RESTORE in news else ca.lost
     records: dict[str, Record] = {
-        **_latest(marked.having(Barred), shown.withdrawn or ()),
+        **_latest(marked.having(Barred), answer.withdrawn or ()),
         **_latest({**marked.having(Removed), **{name: gone for name in sorted(marked.trusted - {*listed}) if gone}}),
         **dict.fromkeys(listed, Listed()),
     }
     after = replace(
         ca,
-        origin=ca.origin if shown.origin in ("", DEV) else shown.origin,  # a backup may be tried out with -dev
+        origin=ca.origin if answer.origin in ("", DEV) else answer.origin,  # a backup may be tried out with -dev
         records=records,
-        index=min(ca.index, shown.index) if ca.index and listed.keys() == ca.trusted else shown.index,
-        restored=shown.restored,
+        index=min(ca.index, answer.index) if ca.index and listed.keys() == ca.trusted else answer.index,
+        restored=answer.restored,
     )
     certificates = listed | {name: der for name, der in ca.certificates.items() if name in after.trusted}
     # The same roots keep their order; otherwise every service would reload.
@@ -196,23 +196,25 @@ def handed_over(ca: KnownCA, now: Now, *, is_needed: bool) -> KnownCA:
     )
 
 
-def _after_returns(ca: KnownCA, shown: RootsAnswer) -> tuple[KnownCA, RootsAnswer]:
+def _after_returns(ca: KnownCA, answer: RootsAnswer) -> tuple[KnownCA, RootsAnswer]:
     """Return the CA without the bars that a return has ended, and the answer without withdrawals from before a return.
 
     The count orders withdrawals and returns of one root, whatever a backup, a late server or a clock says.
     """
-    new = {name: count for name, count in shown.returns.items() if count > ca.returns.get(name, 0)}
+    new = {name: count for name, count in answer.returns.items() if count > ca.returns.get(name, 0)}
     if new:
         ended = {name for name in ca.having(Barred) if name.startswith(tuple(new))}
         records = {name: each for name, each in ca.records.items() if name not in ended}
         ca = replace(ca, records=records, returns={**ca.returns, **new})
-    if ca.returns and shown.withdrawn:
+    if ca.returns and answer.withdrawn:
         barred = ca.having(Barred)
         current = (
-            name for name in shown.withdrawn if name in barred or shown.returns.get(name, 0) >= ca.returns.get(name, 0)
+            name
+            for name in answer.withdrawn
+            if name in barred or answer.returns.get(name, 0) >= ca.returns.get(name, 0)
         )
-        shown = replace(shown, withdrawn=tuple(current))
-    return ca, shown
+        answer = replace(answer, withdrawn=tuple(current))
+    return ca, answer
 
 
 def _lost(now: Now, wait: float, window: float, news: News) -> Lost:
@@ -226,30 +228,32 @@ def _may_be_listed(record: Record | None, root: Root) -> bool:
     return not isinstance(record, Barred)
 
 
-def _newly_barred(ca: KnownCA, shown: RootsAnswer, now: Now) -> dict[str, Barred]:
+def _newly_barred(ca: KnownCA, answer: RootsAnswer, now: Now) -> dict[str, Barred]:
     """Return new withdrawals, and the roots that a backup from before one brings back: they may accept the stolen key."""
     # Either clock may be wrong, but a withdrawal follows the creation of the root that replaces the withdrawn one.
-    at, forgotten = max(min(shown.time, now.wall), shown.active.not_before + 1), _forgotten_at(ca, shown)
-    saved = (each for each in shown.roots if each.create_index < (shown.restored or 0) and each.not_before < forgotten)
-    withdrawn = {name: Barred(at) for name in shown.withdrawn or () if name not in ca.records}
+    at, forgotten = max(min(answer.time, now.wall), answer.active.not_before + 1), _forgotten_at(ca, answer)
+    saved = (
+        each for each in answer.roots if each.create_index < (answer.restored or 0) and each.not_before < forgotten
+    )
+    withdrawn = {name: Barred(at) for name in answer.withdrawn or () if name not in ca.records}
     known = (*ca.trusted, *ca.having(Barred), *withdrawn)
     return withdrawn | {each.name: Barred(None) for each in saved if not each.name.startswith(known)}
 
 
-def _forgotten_at(ca: KnownCA, shown: RootsAnswer) -> float:
+def _forgotten_at(ca: KnownCA, answer: RootsAnswer) -> float:
     """Return the time of the latest withdrawal that a new restore lacks; 0 if there is none."""
-    barred = ca.having(Barred) if News.RESTORE in classify(ca, shown) else {}
-    return shown.latest_lacking({name: each.at or 0.0 for name, each in barred.items()})
+    barred = ca.having(Barred) if News.RESTORE in classify(ca, answer) else {}
+    return answer.latest_lacking({name: each.at or 0.0 for name, each in barred.items()})
 
 
-def _repeats_withdrawal(ca: KnownCA, shown: RootsAnswer, *, is_late: bool) -> bool:
+def _repeats_withdrawal(ca: KnownCA, answer: RootsAnswer, *, is_late: bool) -> bool:
     """Return whether a withdrawal may only repeat one that the backup lacks, while other clients still move.
 
     Any other withdrawal ends the trust in lost roots at once: a cluster cannot name a root that it has lost.
     """
-    if not _forgotten_at(ca, shown) or (is_late and shown.active.not_before + _SETTLED < shown.time):
+    if not _forgotten_at(ca, answer) or (is_late and answer.active.not_before + _SETTLED < answer.time):
         return False
-    return not any(name.startswith(shown.withdrawn or ()) for name in ca.trusted)
+    return not any(name.startswith(answer.withdrawn or ()) for name in ca.trusted)
 
 
 def _latest(records: Mapping[str, Record], named: Collection[str] = ()) -> dict[str, Record]:

@@ -68,8 +68,8 @@ class Memory(Struct, frozen=True):
     wanted: str = ""  # the user's trust domain
     ca: KnownCA | None = None  # of its leaves
     next_ca: KnownCA | None = None  # of the servers, if that is another one; it takes over with its first leaf
-    shown: RootsAnswer | None = None  # the last answer
-    shown_at: float = -inf  # monotonic
+    last_answer: RootsAnswer | None = None
+    answered_at: float = -inf  # monotonic
     has_missed: bool = False  # a part of the present handover, so other clients may have dropped the lost roots
     clock: ServerClock = ServerClock()
     started_at: float | None = None  # monotonic; of a new process, until it knows as much as the other clients
@@ -80,22 +80,22 @@ class Memory(Struct, frozen=True):
     @property
     def lacks_grants(self) -> bool:
         """Whether a grant may have changed since that comparison."""
-        return self.shown is not None and self.shown.grants != self.grants
+        return self.last_answer is not None and self.last_answer.grants != self.grants
 
     @property
-    def shown_ca(self) -> KnownCA:
+    def servers_ca(self) -> KnownCA:
         """The CA of the servers; an empty one if none is known."""
         return self.next_ca or self.ca or _NO_CA
 
     @property
     def lacks_bundles(self) -> bool:
         """Whether the servers may have other bundles than this client."""
-        return self.shown is not None and self.shown.bundles != self.shown_ca.bundles_version
+        return self.last_answer is not None and self.last_answer.bundles != self.servers_ca.bundles_version
 
     @property
     def listed(self) -> TrustBundle:
         """The roots to which a new leaf must lead."""
-        return self.shown_ca.listed
+        return self.servers_ca.listed
 
     @property
     def has_lost_root(self) -> bool:
@@ -149,9 +149,9 @@ def step(memory: Memory, event: Event, now: Now) -> Memory:
     return _decided(memory, now)
 
 
-def check(memory: Memory, shown: RootsAnswer, now: Now) -> None:
+def check(memory: Memory, answer: RootsAnswer, now: Now) -> None:
     """Raise the ClientError with which ``step`` would refuse these roots."""
-    followed(ca_of(shown, memory.ca, memory.wanted), shown, now, is_late=False)
+    followed(ca_of(answer, memory.ca, memory.wanted), answer, now, is_late=False)
 
 
 def time_problem(memory: Memory, name: str, now: Now) -> str:
@@ -174,13 +174,13 @@ def root_problem(memory: Memory, name: str) -> str:
     return ""
 
 
-def _answered(memory: Memory, shown: RootsAnswer, now: Now) -> Memory:
-    memory = _resumed(memory, shown, now)
+def _answered(memory: Memory, answer: RootsAnswer, now: Now) -> Memory:
+    memory = _resumed(memory, answer, now)
     is_starting = memory.started_at is not None and now.monotonic < memory.started_at + STEP
-    before, clock = ca_of(shown, memory.ca, memory.wanted), memory.clock.answered(shown.time, now)
-    jump = memory.clock.jump(shown.time, now)
-    ca = followed(before, shown, now, is_late=is_starting or jump > STEP)
-    ca = _with_bundles(ca, memory.next_ca if before is not memory.ca else None, shown)
+    before, clock = ca_of(answer, memory.ca, memory.wanted), memory.clock.answered(answer.time, now)
+    jump = memory.clock.jump(answer.time, now)
+    ca = followed(before, answer, now, is_late=is_starting or jump > STEP)
+    ca = _with_bundles(ca, memory.next_ca if before is not memory.ca else None, answer)
     if ca.lost is not None:
         used = (each.used.issued for each in memory.services.values() if each.used)
         is_needed = any(each.not_after > min(now.wall, clock.at(now)) and not ca.listed.accepts(each) for each in used)
@@ -188,37 +188,43 @@ def _answered(memory: Memory, shown: RootsAnswer, now: Now) -> Memory:
     services = memory.services
     if abs(jump) > SKEW:  # the machine has slept through each pause, or a wrong clock has caused it
         services = {name: replace(each, order_from=-inf) for name, each in services.items()}
-    if memory.shown is None or (memory.shown.signing, memory.listed) != (shown.signing, ca.listed):
-        window = shown.window if memory.started_at is None else 0.0  # a new process may end soon
-        services = {name: leaves.following(each, shown.signing, window, now) for name, each in services.items()}
+    if memory.last_answer is None or (memory.last_answer.signing, memory.listed) != (answer.signing, ca.listed):
+        window = answer.window if memory.started_at is None else 0.0  # a new process may end soon
+        services = {name: leaves.following(each, answer.signing, window, now) for name, each in services.items()}
     ours, other = (ca, None) if before is memory.ca else (memory.ca, ca)
-    has_missed = ca.lost is not None and (memory.has_missed or max(jump, now.monotonic - memory.shown_at) > STEP)
-    memory = replace(memory, shown_at=now.monotonic, has_missed=has_missed)
-    memory = replace(memory, services=services, ca=ours, next_ca=other, shown=shown, clock=clock, started_at=None)
+    has_missed = ca.lost is not None and (memory.has_missed or max(jump, now.monotonic - memory.answered_at) > STEP)
+    memory = replace(memory, answered_at=now.monotonic, has_missed=has_missed)
+    memory = replace(
+        memory, services=services, ca=ours, next_ca=other, last_answer=answer, clock=clock, started_at=None
+    )
     is_new = memory.grants is None and not any(each.newest for each in services.values())
-    if memory.lacks_grants and (is_new or not shown.grants):  # there is nothing to ask
-        return _granted(memory, Granted(dict.fromkeys(services, ""), shown.grants), now)
+    if memory.lacks_grants and (is_new or not answer.grants):  # there is nothing to ask
+        return _granted(memory, Granted(dict.fromkeys(services, ""), answer.grants), now)
     return memory
 
 
 def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
-    window = memory.shown.window if memory.shown and memory.grants is not None else 0.0  # no wait after a start
+    window = (
+        memory.last_answer.window if memory.last_answer and memory.grants is not None else 0.0
+    )  # no wait after a start
     services = {
         name: leaves.granted(each, event.revisions.get(name), window, now) for name, each in memory.services.items()
     }
     return replace(memory, services=services, grants=event.asked)
 
 
-def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, shown: RootsAnswer) -> KnownCA:
+def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, answer: RootsAnswer) -> KnownCA:
     """Return the CA with its bundles. Until its first leaf, each answer makes a CA anew; ``next_ca`` is the last one."""
-    if next_ca is not None and next_ca.is_shown(shown):
+    if next_ca is not None and next_ca.is_same_ca(answer):
         ca = replace(ca, bundles=next_ca.bundles, bundles_version=next_ca.bundles_version)
-    return ca if shown.bundles else replace(ca, bundles=Bundles(removed=ca.bundles.removed), bundles_version="")
+    return ca if answer.bundles else replace(ca, bundles=Bundles(removed=ca.bundles.removed), bundles_version="")
 
 
 def _fetched(memory: Memory, event: Fetched, now: Now) -> Memory:
-    ca = memory.shown_ca
-    if not (memory.shown and memory.shown.bundles and ca.is_shown(event.asked)):  # the servers have changed since
+    ca = memory.servers_ca
+    if not (
+        memory.last_answer and memory.last_answer.bundles and ca.is_same_ca(event.asked)
+    ):  # the servers have changed since
         return memory
     time = max(now.wall, memory.clock.at(now))  # either clock may be behind
     ca = replace(ca, bundles=learned(ca.bundles, event.answer, time), bundles_version=event.asked.bundles)
@@ -229,25 +235,25 @@ def _stored_ca(found: Identities, now: Now) -> KnownCA | None:
     return replace(from_trust(found.trust, found.bundle, now), bundles=found.bundles) if found.trust else None
 
 
-def _resumed(memory: Memory, shown: RootsAnswer, now: Now) -> Memory:
+def _resumed(memory: Memory, answer: RootsAnswer, now: Now) -> Memory:
     """Read a stored handover again at the first answer, by the clock that is nearer to it. The other one may be wrong."""
     trust = memory.identities.trust
-    if memory.shown is not None or trust is None or (saved := trust.handover) is None:
+    if memory.last_answer is not None or trust is None or (saved := trust.handover) is None:
         return memory
-    time = min(now.wall, shown.time, key=lambda each: abs(each - saved.move_at))
+    time = min(now.wall, answer.time, key=lambda each: abs(each - saved.move_at))
     return replace(memory, ca=_stored_ca(memory.identities, Now(now.monotonic, time)))
 
 
 def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
-    services, shown = dict(memory.services), memory.shown
+    services, answer = dict(memory.services), memory.last_answer
     if memory.next_ca is not None:
         foreign = (name for name, each in services.items() if not (each.used and each.used.is_listed))
         services |= {name: replace(services[name], used=None, waiting=None) for name in foreign}
     for leaf in event.leaves:
         stamp = Stamp(event.asked.naming, event.revisions.get(leaf.service, ""))
         service = leaves.received(services[leaf.service], leaf, stamp, now)
-        if shown is not None and shown.signing != event.asked:  # perhaps the former root has signed it
-            service = leaves.following(service, shown.signing, shown.window, now)
+        if answer is not None and answer.signing != event.asked:  # perhaps the former root has signed it
+            service = leaves.following(service, answer.signing, answer.window, now)
         services[leaf.service] = service
     clock = memory.clock.signed(event.leaves[0].not_before, now)
     return replace(memory, services=services, ca=memory.next_ca or memory.ca, next_ca=None, clock=clock)
@@ -256,11 +262,13 @@ def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
 def _decided(memory: Memory, now: Now) -> Memory:
     """Derive trust bundle, leaves and due times."""
     ca, time, identities = memory.ca or memory.next_ca, memory.clock.at(now), memory.identities
-    if ca is not None and memory.shown is not None and not (memory.ca and memory.next_ca):  # a server has confirmed it
+    if (
+        ca is not None and memory.last_answer is not None and not (memory.ca and memory.next_ca)
+    ):  # a server has confirmed it
         news = () if ca.bundles.partners == identities.bundles.partners else (ca.bundles.partners,)
         trust = revised(to_trust(memory.ca, memory.clock.ahead(now)), identities.trust, *news) if memory.ca else None
         identities = Identities(identities.version, ca.bundle, identities.leaves, trust, bundles=ca.bundles)
-    offered = memory.shown.intermediates if memory.shown else None
+    offered = memory.last_answer.intermediates if memory.last_answer else None
     anchors = Anchors(identities.bundle or _NO_ROOTS, memory.listed, offered)
     services = {name: leaves.chosen(each, anchors, now, time) for name, each in memory.services.items()}
     used = {name: each.used.presented for name, each in services.items() if each.used}

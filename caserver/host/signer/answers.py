@@ -52,9 +52,9 @@ _log = structlog.get_logger("caserver.signer")
 class Answers:
     """Works through the table of a watch."""
 
-    def __init__(self, means: Dependencies, watch: Watch, roots: Roots) -> None:
-        self._means, self._watch, self._roots = means, watch, roots
-        self.part = Part(means, "leaves", "get leaves")
+    def __init__(self, dependencies: Dependencies, watch: Watch, roots: Roots) -> None:
+        self._dependencies, self._watch, self._roots = dependencies, watch, roots
+        self.part = Part(dependencies, "leaves", "get leaves")
         self.results = Counter({"issued": 0, "denied": 0})
         self._paused_until = self._held_until = -inf  # monotonic
         self._batch: list[Waiting] = []  # the latest requests for the servers; a problem ends with them
@@ -69,7 +69,7 @@ class Answers:
         orders = await _each(map(self._prepare, self._batch))
         ready = {each: order for each, order in zip(self._batch, orders, strict=True) if order and not each.is_over}
         self._batch = [*ready] or former
-        if self._means.clock.monotonic() < self._held_until:
+        if self._dependencies.clock.monotonic() < self._held_until:
             await _each(map(self._hold, ready))
             return
         if not ready:
@@ -96,10 +96,10 @@ class Answers:
         )
 
     def _is_due(self, waiting: Waiting) -> bool:
-        return waiting.due <= self._means.clock.monotonic()
+        return waiting.due <= self._dependencies.clock.monotonic()
 
     async def _next_batch(self) -> list[Waiting]:
-        clock, watch = self._means.clock, self._watch
+        clock, watch = self._dependencies.clock, self._watch
         while True:
             watch.news.clear()
             if all(each.is_over for each in self._batch):
@@ -112,7 +112,7 @@ class Answers:
 
     async def _prepare(self, waiting: Waiting) -> dict[str, Any] | None:
         """Return the order for a request; None if it needs none now."""
-        request, settings = waiting.request, self._means.settings
+        request, settings = waiting.request, self._dependencies.settings
         try:
             if waiting.pod is None:
                 check_request(request)
@@ -132,7 +132,7 @@ class Answers:
     async def _pod(self, waiting: Waiting) -> Pod | None:
         """Return the pod of a request. If it is gone, so is the need for an answer."""
         request = waiting.request
-        pod = await self._means.kubernetes.find(
+        pod = await self._dependencies.kubernetes.find(
             f"/api/v1/namespaces/{request.metadata.namespace}/pods/{request.spec.pod_name}", Pod
         )
         if pod is None or pod.metadata.uid != request.spec.pod_uid:
@@ -141,13 +141,15 @@ class Answers:
         return pod
 
     async def _sign(self, orders: Sequence[dict[str, Any]]) -> list[Result]:
-        means, settings = self._means, self._means.settings
-        body = {"Cluster": await means.cluster(), "ClusterName": settings.cluster_name, "Pods": orders}
+        dependencies, settings = self._dependencies, self._dependencies.settings
+        body = {"Cluster": await dependencies.cluster(), "ClusterName": settings.cluster_name, "Pods": orders}
         data, began = (
             msgspec.json.encode(body | {"RefreshAfter": f"{settings.refresh_after}s"}),
-            means.clock.monotonic(),
+            dependencies.clock.monotonic(),
         )
-        answer = await means.workers.run(partial(means.servers.call, "PUT", "/v1/connect/ca/pods/sign", body=data))
+        answer = await dependencies.workers.run(
+            partial(dependencies.servers.call, "PUT", "/v1/connect/ca/pods/sign", body=data)
+        )
         try:
             results = msgspec.json.decode(answer.body, type=list[Result])
         except ValueError as exc:
@@ -172,7 +174,7 @@ class Answers:
 
     async def _deliver(self, waiting: Waiting, signed: Signed, waits_for: _WaitsFor) -> None:
         """Give a pod its leaf, as soon as all running pods accept that."""
-        now, wait, waiting.kept = self._means.clock.monotonic(), waits_for(signed.leaf), None
+        now, wait, waiting.kept = self._dependencies.clock.monotonic(), waits_for(signed.leaf), None
         if wait == 0 and not waiting.is_over:
             ahead = self._ahead(signed)
             if 0 < ahead <= _OFF_MAX:  # a new leaf would begin even later
@@ -198,7 +200,7 @@ class Answers:
 
     def _ahead(self, signed: Signed) -> float:
         """Return the seconds until a leaf begins, by the clock of Kubernetes."""
-        return signed.leaf.not_before - self._means.kubernetes.transport.time()
+        return signed.leaf.not_before - self._dependencies.kubernetes.transport.time()
 
     async def _not_signed(self, waiting: Waiting, status: int, error: str) -> None:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
@@ -206,7 +208,7 @@ class Answers:
         elif status == HTTPStatus.TOO_MANY_REQUESTS:
             await self._delayed(waiting, "the servers sign at their limit; wait, or raise CSRMaxPerSecond")
         else:
-            self._means.servers.note_refusal(error)
+            self._dependencies.servers.note_refusal(error)
             await self._refused(waiting, f"the servers refuse its leaf: {error}")
 
     async def _answer(self, waiting: Waiting, status: dict[str, Any]) -> bool:
@@ -216,10 +218,10 @@ class Answers:
         # The items of a list lack their kind.
         document = {"apiVersion": f"{GROUP}/{waiting.version}", "kind": "PodCertificateRequest", "status": status}
         try:
-            await self._means.kubernetes.write("PUT", path, msgspec.json.decode(waiting.data) | document)
+            await self._dependencies.kubernetes.write("PUT", path, msgspec.json.decode(waiting.data) | document)
         except KubernetesError as exc:
             if exc.status in {HTTPStatus.CONFLICT, HTTPStatus.NOT_FOUND}:  # the watch brings the news
-                waiting.due = self._means.clock.monotonic() + waiting.backoff.next()
+                waiting.due = self._dependencies.clock.monotonic() + waiting.backoff.next()
             else:
                 cause = (
                     _CLOCKS if exc.status == HTTPStatus.UNPROCESSABLE_ENTITY and "notBefore" in str(exc) else _OUTAGE
@@ -230,13 +232,15 @@ class Answers:
         return True
 
     async def _deny(self, waiting: Waiting, reason: str, message: str) -> None:
-        if await self._answer(waiting, verdict("Denied", reason, message, self._means.kubernetes.transport.time())):
+        if await self._answer(
+            waiting, verdict("Denied", reason, message, self._dependencies.kubernetes.transport.time())
+        ):
             self.results["denied"] += 1
             _log.warning("request denied", pod=waiting.request.title, reason=reason, error=message)
 
     async def _refused(self, waiting: Waiting, problem: str) -> None:
         """Try again later, since an operator may end the problem."""
-        waiting.due = self._means.clock.monotonic() + waiting.backoff.next()
+        waiting.due = self._dependencies.clock.monotonic() + waiting.backoff.next()
         await self._tell(waiting, problem)
         if waiting.version == _CRASHING and self.age(waiting) >= _LAST_MINUTES:
             with suppress(KubernetesError):  # until the next attempt
@@ -246,11 +250,11 @@ class Answers:
     def age(self, waiting: Waiting) -> float:
         """Return the seconds since the kubelet has asked."""
         created = waiting.request.metadata.creation_timestamp
-        return 0.0 if created is None else self._means.kubernetes.transport.time() - created.timestamp()
+        return 0.0 if created is None else self._dependencies.kubernetes.transport.time() - created.timestamp()
 
     async def _failed(self, waiting: Waiting, error: str, cause: str = _OUTAGE, at_most: float = _OUTAGE_RETRY) -> None:
         """Try again soon. The text of an error may differ each time, so the pod gets only its ``cause``."""
-        waiting.due = self._means.clock.monotonic() + waiting.backoff.next(at_most)
+        waiting.due = self._dependencies.clock.monotonic() + waiting.backoff.next(at_most)
         if error != waiting.failure:
             waiting.failure = error
             _log.warning("cannot answer a request yet", pod=waiting.request.title, error=error)
@@ -266,10 +270,12 @@ class Answers:
         """Log why a request waits, and add an event to its pod. Several signers give the event the same name."""
         if problem == waiting.told:
             return
-        request, kubernetes, waiting.told = waiting.request, self._means.kubernetes, problem
+        request, kubernetes, waiting.told = waiting.request, self._dependencies.kubernetes, problem
         _log.warning("a request waits", pod=request.title, error=problem)
         name = "caserver-" + hashlib.sha256(f"{request.metadata.uid} {problem}".encode()).hexdigest()[:32]
-        event = pod_event(request, name, f"{self._means.settings.signer_name}: {problem}", kubernetes.transport.time())
+        event = pod_event(
+            request, name, f"{self._dependencies.settings.signer_name}: {problem}", kubernetes.transport.time()
+        )
         with suppress(KubernetesError):  # the log has it
             await kubernetes.write("POST", f"/api/v1/namespaces/{request.metadata.namespace}/events", event)
 

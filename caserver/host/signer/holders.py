@@ -40,9 +40,9 @@ class _Held(Struct, frozen=True, rename="pascal"):
 class Holders:
     """Keeps the servers' list of pods true."""
 
-    def __init__(self, means: Dependencies, roots: Roots) -> None:
-        self._means, self._roots = means, roots
-        self.part = Part(means, "holders", "report on the pods")
+    def __init__(self, dependencies: Dependencies, roots: Roots) -> None:
+        self._dependencies, self._roots = dependencies, roots
+        self.part = Part(dependencies, "holders", "report on the pods")
         self._delivered, self._has_news = dict[str, str](), asyncio.Event()  # serial number -> UID of the pod
         self._due = -inf  # monotonic
 
@@ -58,7 +58,7 @@ class Holders:
         await self.part.repeat(self._round)
 
     async def _round(self) -> None:
-        clock, changed = self._means.clock, self._roots.changed
+        clock, changed = self._dependencies.clock, self._roots.changed
         self._has_news.clear()
         for _ in range(0, len(self._delivered), _AT_ONCE):
             leaves = dict(islice(self._delivered.items(), _AT_ONCE))
@@ -77,16 +77,18 @@ class Holders:
 
     async def _release_gone(self) -> bool:
         """Return whether a pod was behind."""
-        means = self._means
-        query = urlencode({"cluster": await means.cluster(), "refresh-after": f"{means.settings.refresh_after}s"})
-        answer = await means.workers.run(means.servers.call, "GET", f"{_PATH}?{query}")
+        dependencies = self._dependencies
+        query = urlencode(
+            {"cluster": await dependencies.cluster(), "refresh-after": f"{dependencies.settings.refresh_after}s"}
+        )
+        answer = await dependencies.workers.run(dependencies.servers.call, "GET", f"{_PATH}?{query}")
         try:
             held = msgspec.json.decode(answer.body, type=_Held)
         except ValueError as exc:
             raise ClientError("the server answered something else than pods") from exc
         gone = list[str]()
         for namespace, uids in held.pods.items():
-            gone += sorted(set(uids) - await means.kubernetes.running_pods(namespace))
+            gone += sorted(set(uids) - await dependencies.kubernetes.running_pods(namespace))
         for start in range(0, len(gone), _AT_ONCE):
             await self._report("Gone", gone[start : start + _AT_ONCE])
         if gone:
@@ -94,5 +96,7 @@ class Holders:
         return held.behind
 
     async def _report(self, kind: str, news: Sequence[object]) -> None:
-        body = msgspec.json.encode({"Cluster": await self._means.cluster(), kind: news})
-        await self._means.workers.run(partial(self._means.servers.call, "PUT", f"{_PATH}/report", body=body))
+        body = msgspec.json.encode({"Cluster": await self._dependencies.cluster(), kind: news})
+        await self._dependencies.workers.run(
+            partial(self._dependencies.servers.call, "PUT", f"{_PATH}/report", body=body)
+        )

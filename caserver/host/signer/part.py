@@ -38,11 +38,11 @@ class Dependencies:
 class Part:
     """Repeats a round of work for ever. No failure ends it."""
 
-    def __init__(self, means: Dependencies, name: str, task: str) -> None:
+    def __init__(self, dependencies: Dependencies, name: str, task: str) -> None:
         """``task`` continues the words "cannot" in the log."""
         self.name, self._task = name, task
         self.problem = ""
-        self._clock, self._backoff = means.clock, Backoff(*_RETRY, means.entropy)
+        self._clock, self._backoff = dependencies.clock, Backoff(*_RETRY, dependencies.entropy)
 
     async def repeat(self, work: Callable[[], Awaitable[None]]) -> None:
         """Call ``work`` again and again, after a failure with a backoff."""

@@ -74,14 +74,14 @@ def read_published(stored: Bundle) -> Published | None:
     return Published(memory, TrustBundle(memory.trust.trust_domain, roots))
 
 
-def after(before: Published | None, shown: RootsAnswer, time: float, *, wanted: str, renewal: float) -> Published:
+def after(before: Published | None, answer: RootsAnswer, time: float, *, wanted: str, renewal: float) -> Published:
     """Return the roots after an answer of the servers; ClientError if its roots must not be used.
 
     ``wanted`` is the operator's trust domain. A root that a restore has lost stays for the ``renewal`` seconds that pods need.
     """
     now = Now(time, time)
     ours = from_trust(before.memory.trust, before.bundle, now) if before else None
-    ca = followed(ca_of(shown, ours, wanted), shown, now, is_late=False)
+    ca = followed(ca_of(answer, ours, wanted), answer, now, is_late=False)
     if ca.lost is not None and (ca.lost.is_final or time >= ca.lost.move_at + renewal):
         ca = handed_over(ca, now, is_needed=False)
     added = dict[str, float]()

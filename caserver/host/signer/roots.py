@@ -17,7 +17,7 @@ import structlog
 
 from caserver.client.client import Answer
 from caserver.client.leaf import Leaf
-from caserver.client.model.answer import RootsAnswer, read_shown
+from caserver.client.model.answer import RootsAnswer, read_roots
 from caserver.common.pod_times import PROJECTION, renewal_time
 from caserver.host.signer.api import KubernetesError
 from caserver.host.signer.objects import BUNDLES, GROUP, Bundle
@@ -33,16 +33,16 @@ _log = structlog.get_logger("caserver.signer")
 class Roots:
     """Keeps the bundle current."""
 
-    def __init__(self, means: Dependencies) -> None:
-        self._means = means
-        self.part = Part(means, "roots", "publish the roots")
+    def __init__(self, dependencies: Dependencies) -> None:
+        self._dependencies = dependencies
+        self.part = Part(dependencies, "roots", "publish the roots")
         self.confirmed = asyncio.Event()  # a server has shown the published CA; only then do others call the servers
         self.changed = asyncio.Event()  # its reader clears it
-        self._name = means.settings.signer_name.replace("/", ":") + ":roots"
+        self._name = dependencies.settings.signer_name.replace("/", ":") + ":roots"
         self._published: Published | None = None  # it outlasts the deletion of the bundle
         self._version, self._index = "", 0  # of the API, and of the last answer; empty after a failure
-        self._hindered_at = means.clock.monotonic()  # before the start, no signer may have run
-        means.servers.check = self._check
+        self._hindered_at = dependencies.clock.monotonic()  # before the start, no signer may have run
+        dependencies.servers.check = self._check
 
     async def run(self) -> None:
         """Publish each change of the roots, until cancelled."""
@@ -50,16 +50,16 @@ class Roots:
 
     def hindered(self) -> None:
         """Note that a pod may not have got its leaf in time, so that it may still need a lost root."""
-        self._hindered_at = self._means.clock.monotonic()
+        self._hindered_at = self._dependencies.clock.monotonic()
 
     async def waits(self) -> Callable[[Leaf], float | None]:
         """Return ``Published.waits_for`` of the present bundle, which another signer may have changed; KubernetesError."""
-        _, found = await self._read(self._version or await self._means.kubernetes.version_of(BUNDLES))
-        time, published = self._means.kubernetes.transport.time, self._newest(found)
+        _, found = await self._read(self._version or await self._dependencies.kubernetes.version_of(BUNDLES))
+        time, published = self._dependencies.kubernetes.transport.time, self._newest(found)
         return lambda leaf: published.waits_for(leaf, time()) if published else None
 
     async def _read(self, version: str) -> tuple[Bundle | None, Published | None]:
-        stored = await self._means.kubernetes.find(f"/apis/{GROUP}/{version}/{BUNDLES}/{self._name}", Bundle)
+        stored = await self._dependencies.kubernetes.find(f"/apis/{GROUP}/{version}/{BUNDLES}/{self._name}", Bundle)
         return stored, read_published(stored) if stored else None
 
     def _newest(self, found: Published | None) -> Published | None:
@@ -75,40 +75,40 @@ class Roots:
             raise
 
     async def _publish(self) -> None:
-        means, index = self._means, self._index
-        self._version = version = self._version or await means.kubernetes.version_of(BUNDLES)
+        dependencies, index = self._dependencies, self._index
+        self._version = version = self._version or await dependencies.kubernetes.version_of(BUNDLES)
         stored, found = await self._read(version)
         is_known, before = found is not None and found == self._published, self._newest(found)
         self._published, self._index = before, 0
         if found and before and before is not found:  # the servers may be down, or lack the withdrawal, too
             await self._write(version, stored, before)
-            await means.clock.sleep(_PAUSE)
+            await dependencies.clock.sleep(_PAUSE)
             return
         if index and is_known:
-            shown = read_shown(await means.workers.run(means.servers.newer_roots, index))
+            roots = read_roots(await dependencies.workers.run(dependencies.servers.newer_roots, index))
         else:
-            shown = read_shown(await means.workers.run(means.servers.roots))
-        wanted = self._after(shown)
+            roots = read_roots(await dependencies.workers.run(dependencies.servers.roots))
+        wanted = self._after(roots)
         if wanted != found and not await self._write(version, stored, wanted):
             return
-        self._published, self._index = wanted, shown.index
+        self._published, self._index = wanted, roots.index
         self._report(before, wanted, is_written=wanted != found)
-        if shown.index != index:
+        if roots.index != index:
             self.changed.set()
         self.confirmed.set()
         self.part.works()
-        await means.clock.sleep(_PAUSE)
+        await dependencies.clock.sleep(_PAUSE)
 
     def _check(self, answer: Answer) -> None:
         """Raise ClientError if the roots of a server must not be used. Any thread calls it."""
-        self._after(read_shown(answer))
+        self._after(read_roots(answer))
 
-    def _after(self, shown: RootsAnswer) -> Published:
-        settings = self._means.settings
-        is_steady = self._means.clock.monotonic() > self._hindered_at + _CATCHING_UP
+    def _after(self, roots: RootsAnswer) -> Published:
+        settings = self._dependencies.settings
+        is_steady = self._dependencies.clock.monotonic() > self._hindered_at + _CATCHING_UP
         renewal = renewal_time(settings.refresh_after) if is_steady else inf
-        time = self._means.kubernetes.transport.time()
-        return after(self._published, shown, time, wanted=settings.trust_domain, renewal=renewal)
+        time = self._dependencies.kubernetes.transport.time()
+        return after(self._published, roots, time, wanted=settings.trust_domain, renewal=renewal)
 
     async def _write(self, version: str, stored: Bundle | None, wanted: Published) -> bool:
         """Return False if somebody else has written or deleted the bundle meanwhile."""
@@ -121,7 +121,7 @@ class Roots:
             former = stored.metadata
             metadata |= {"resourceVersion": former.resource_version, "labels": former.labels}
             metadata["annotations"] = former.annotations | annotations
-        spec = {"signerName": self._means.settings.signer_name, "trustBundle": wanted.bundle.pem}
+        spec = {"signerName": self._dependencies.settings.signer_name, "trustBundle": wanted.bundle.pem}
         document = {
             "apiVersion": f"{GROUP}/{version}",
             "kind": "ClusterTrustBundle",
@@ -129,7 +129,7 @@ class Roots:
             "spec": spec,
         }
         try:
-            await self._means.kubernetes.write(
+            await self._dependencies.kubernetes.write(
                 *(("PUT", f"{path}/{self._name}") if stored else ("POST", path)), document
             )
         except KubernetesError as exc:

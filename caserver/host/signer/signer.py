@@ -76,11 +76,13 @@ class Signer:
     def __init__(self, settings: Settings, transport: Transport, runtime: Runtime, workers: Workers) -> None:
         access = settings.access
         self._servers: Servers = servers_of(access, credentials_of(access, self._send_login, runtime), runtime=runtime)
-        means = Dependencies(settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers)
-        self._roots = Roots(means)
-        self._holders = Holders(means, self._roots)
-        self._watch = Watch(means, self._holders.delivered)
-        self._answers = Answers(means, self._watch, self._roots)
+        dependencies = Dependencies(
+            settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers
+        )
+        self._roots = Roots(dependencies)
+        self._holders = Holders(dependencies, self._roots)
+        self._watch = Watch(dependencies, self._holders.delivered)
+        self._answers = Answers(dependencies, self._watch, self._roots)
         self._loops = self._watch, self._roots, self._answers, self._holders
 
     async def run(self) -> None:

@@ -50,15 +50,15 @@ class Waiting:
 class Watch:
     """Keeps the table of open requests."""
 
-    def __init__(self, means: Dependencies, delivered: Callable[[str, str], None]) -> None:
+    def __init__(self, dependencies: Dependencies, delivered: Callable[[str, str], None]) -> None:
         """``delivered`` gets the UID of the pod and the serial number of each leaf that any signer has written."""
-        self._means, self._delivered = means, delivered
-        self.part = Part(means, "watch", "watch the requests")
+        self._dependencies, self._delivered = dependencies, delivered
+        self.part = Part(dependencies, "watch", "watch the requests")
         self.waiting: dict[str, Waiting] = {}  # by UID
         self.is_current = False  # the table, as far as the signer can tell
         self.is_open = False  # the watch has shown that it works: by an event, or by ending in time
         self.news = asyncio.Event()  # its reader clears it
-        self._selector = f"spec.signerName={means.settings.signer_name}"
+        self._selector = f"spec.signerName={dependencies.settings.signer_name}"
         self._resume = ("", "")  # version of the API, and resourceVersion
 
     async def run(self) -> None:
@@ -71,11 +71,11 @@ class Watch:
         self.waiting.pop(waiting.request.metadata.uid, None)
 
     async def _round(self) -> None:
-        means, (version, since), began = self._means, self._resume, self._means.clock.monotonic()
+        dependencies, (version, since), began = self._dependencies, self._resume, self._dependencies.clock.monotonic()
         is_resumed = bool(since)
         try:
             if not since:
-                version = await means.kubernetes.version_of(REQUESTS)
+                version = await dependencies.kubernetes.version_of(REQUESTS)
                 since = await self._list(version)
                 self.is_current = True
                 self.news.set()
@@ -85,12 +85,12 @@ class Watch:
             if not (isinstance(exc, KubernetesError) and exc.status == HTTPStatus.GONE and is_resumed):
                 self.is_open = False
                 raise
-        await means.clock.sleep(max(0.0, began + _PAUSE - means.clock.monotonic()))
+        await dependencies.clock.sleep(max(0.0, began + _PAUSE - dependencies.clock.monotonic()))
 
     async def _list(self, version: str) -> str:
         """Bring the table up to date, and return the resourceVersion from which a watch continues."""
         gone, since = dict(self.waiting), ""
-        async for page in self._means.kubernetes.pages(f"/apis/{GROUP}/{version}/{REQUESTS}", self._selector):
+        async for page in self._dependencies.kubernetes.pages(f"/apis/{GROUP}/{version}/{REQUESTS}", self._selector):
             since = page.metadata.resource_version
             for each in page.items or ():
                 gone.pop(self._note(version, each), None)
@@ -99,12 +99,15 @@ class Watch:
         return since
 
     async def _follow(self, version: str, since: str) -> None:
-        clock, query = self._means.clock, {"watch": "true", "resourceVersion": since, "allowWatchBookmarks": "true"}
+        clock, query = (
+            self._dependencies.clock,
+            {"watch": "true", "resourceVersion": since, "allowWatchBookmarks": "true"},
+        )
         lasts = _LASTS if self.is_open else _TRIAL
         query |= {"fieldSelector": self._selector, "timeoutSeconds": str(lasts)}
         path, self._resume = f"/apis/{GROUP}/{version}/{REQUESTS}", (version, since)
         began, has_events = clock.monotonic(), False
-        async with self._means.kubernetes.transport.stream(path, query, lasts + _LATE) as lines:
+        async with self._dependencies.kubernetes.transport.stream(path, query, lasts + _LATE) as lines:
             async for line in lines:
                 self._take(version, decoded(line, WatchEvent))
                 self._open()
@@ -135,7 +138,7 @@ class Watch:
         except ValueError as exc:  # it must not block the others
             _log.warning("ignored a request that cannot be read", error=str(exc))
             return ""
-        uid, entropy = request.metadata.uid, self._means.entropy
+        uid, entropy = request.metadata.uid, self._dependencies.entropy
         known = self.waiting.get(uid)
         if is_deleted or not request.is_open:
             if known is not None:
@@ -146,7 +149,7 @@ class Watch:
                     self._delivered(request.spec.pod_uid, serial_text(leaf.serial_number))
         elif known is None:
             rank = entropy.uniform(0.0, 1.0)
-            due = self._means.clock.monotonic() + rank * SPREAD
+            due = self._dependencies.clock.monotonic() + rank * SPREAD
             self.waiting[uid] = Waiting(request, bytes(data), version, rank, due, Backoff(*_RETRY, entropy))
         else:
             known.request, known.data, known.version = request, bytes(data), version

@@ -11,12 +11,12 @@ from tests.unit.client.model.step_test import DAY, HOUR, KEYS, MANY, NEW, OLD, C
 
 
 def shown(client, **facts):
-    return client.take(replace(Client().memory.shown, **facts))
+    return client.take(replace(Client().memory.last_answer, **facts))
 
 
 def with_revision(revision):
     client = shown(Client(), grants="7", naming="mesh").take(Granted({"web": revision}, "7"))
-    return client.take(Signed((client.issue(),), client.memory.shown.signing, {"web": revision}))
+    return client.take(Signed((client.issue(),), client.memory.last_answer.signing, {"web": revision}))
 
 
 def restarted(client, **facts):
@@ -42,7 +42,7 @@ def test_a_leaf_that_waits_for_the_clock_of_its_host_is_the_one_that_counts():
     def due_in(revision):
         client = with_revision("a")
         client.elapsed, client.host = HOUR, -HOUR
-        client.take(Signed((client.issue(),), client.memory.shown.signing, {"web": "b"}))
+        client.take(Signed((client.issue(),), client.memory.last_answer.signing, {"web": "b"}))
         assert client.memory.services["web"].waiting
         return client.take(Granted({"web": revision}, "7")).due_in
 

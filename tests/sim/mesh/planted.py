@@ -24,7 +24,7 @@ from tests.sim.mesh.world import Parts
 
 def _keeps_its_plan(memory, event, now):
     """The next order stays at the same time of the servers, also when their clock goes back."""
-    back = -memory.clock.jump(event.time, now) if isinstance(event, RootsAnswer) and memory.shown else 0
+    back = -memory.clock.jump(event.time, now) if isinstance(event, RootsAnswer) and memory.last_answer else 0
     memory = step(memory, event, now)
     if back <= SKEW:
         return memory

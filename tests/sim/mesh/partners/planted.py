@@ -23,7 +23,7 @@ def _reading(change) -> Parts:
 
 
 def _with_former_roots(answer, memory):
-    held = tuple(der for each in memory.shown_ca.bundles.partners.values() for der in each.roots)
+    held = tuple(der for each in memory.servers_ca.bundles.partners.values() for der in each.roots)
     partners = (replace(each, roots=each.roots + held, withdrawals={}) for each in answer.partners)
     return replace(answer, partners=tuple(partners))
 
@@ -33,7 +33,7 @@ def _without_removals(answer, _memory):
 
 
 def _with_former_keys(answer, memory):
-    return replace(answer, jwt_keys=tuple(dict.fromkeys(answer.jwt_keys + memory.shown_ca.bundles.jwt_keys)))
+    return replace(answer, jwt_keys=tuple(dict.fromkeys(answer.jwt_keys + memory.servers_ca.bundles.jwt_keys)))
 
 
 PLANTED = {

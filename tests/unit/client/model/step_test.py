@@ -66,7 +66,9 @@ class Client:
         return read_leaf(pem + "".join(self.links), Secret(key_pem(LEAF_KEY)))
 
     def sign(self, *leaves):
-        return self.take(Signed(leaves or tuple(map(self.issue, self.memory.services)), self.memory.shown.signing))
+        return self.take(
+            Signed(leaves or tuple(map(self.issue, self.memory.services)), self.memory.last_answer.signing)
+        )
 
     def restart(self, **options):
         self.memory = begin(self.memory.services, replace(self.memory.identities, version=0), self.now, **options)
@@ -115,7 +117,7 @@ def test_after_a_rotation_leaves_move_to_the_new_root_within_the_window():
 
 def test_a_leaf_that_was_under_way_during_a_rotation_moves_too():
     client = Client()
-    late = Signed((client.issue(),), client.memory.shown.signing)
+    late = Signed((client.issue(),), client.memory.last_answer.signing)
 
     assert client.after(0, roots=(OLD, NEW)).take(late).due_in <= 600
 
