@@ -54,6 +54,9 @@ _PROXY_REMEDIES = {  # by the status of an error page in HTML, which no server s
     502: _UNANSWERED,
     504: _UNANSWERED,
 }
+_TLSFiles = tuple[
+    str | None, Secret | None, tuple[str, ...]
+]  # contents: certificate and key of the client, and the CAs
 
 
 class ClientError(Exception):
@@ -322,47 +325,69 @@ class Client:
         # Imported here because they load slowly, and `agent` never calls the API.
         from http.client import HTTPException  # noqa: PLC0415
 
-        from caserver.client.connection import PROBED_WITHIN, Connection, FileFailed, copy  # noqa: PLC0415
+        from caserver.client.connection import FileFailed  # noqa: PLC0415
 
-        target = self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
+        target = self._target(path, query)
         files = _tls_files(self._settings) if self._https else None
-        once = "" if method == "GET" else idempotency_key or new_idempotency_key()
+        once = _idempotency_key(method, idempotency_key)
         key = replace(self._settings, token=None, read_timeout=0), files  # changed files need a new handshake
-        name, response, is_reusable = self._settings.tls_server_name or self._host, None, False
-        connection = (self._kept and self._kept.take(key)) or Connection(
-            self._host,
-            self._port or None,
-            socket_path=self._socket,
-            tls=files and _tls_context(self._settings, *files),
-            server_name=name,
-            timeout=CONNECT_TIMEOUT,
-            probes=self._settings.read_timeout > PROBED_WITHIN,
-        )
+        connection = self._connection(key, files)
+        response, is_reusable = None, False
         self._open.add(connection)
         try:
             self._connect(connection, method, target)
             headers = _headers(self._settings, once, takes_signs=self._on_sign is not None)
             response = connection.exchange(method, target, body, headers, self._on_sign and partial(self._sign, files))
-            answer = b"" if into is not None and response.status == _HTTP_OK else response.read(ANSWER_MAX + 1)
-            if into is not None and response.status == _HTTP_OK:
-                copy(response, into)
+            answer = _read_body(response, into)
             is_reusable = response.status in _KEEPING and response.isclosed()
         except FileFailed as exc:
             raise exc.error from None
         except (OSError, HTTPException, _FilesChanged) as exc:
-            was_kept = connection.calls > 1 and not (response or self._interrupted or isinstance(exc, TimeoutError))
-            if not (was_kept or isinstance(exc, _FilesChanged)):
+            if not self._may_send_again(connection, exc, has_response=response is not None):
                 raise self._failed(method, target, exc) from exc
-            # The server has closed the kept connection, or must be verified again.
             return self.call(method, path, query=query, body=body, into=into, idempotency_key=once)
         except ValueError:  # an impossible host name; from None, because http.client quotes headers in its messages
             raise _invalid(self._settings) from None
         finally:
-            self._open.discard(connection)
-            self._kept.keep(key, connection) if self._kept and is_reusable and connection.sock else connection.close()
+            self._release(key, connection, is_reusable=is_reusable)
         if response.status != _HTTP_OK:
             raise _unexpected(response, answer, is_verified=self._https and self._settings.verify)
         return Answer(response.headers, _whole(answer))
+
+    def _target(self, path: str, query: Mapping[str, str] | None) -> str:
+        return self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
+
+    def _connection(self, key: object, files: _TLSFiles | None) -> Connection:
+        """Return the connection that was kept under ``key``, or a new one that is not connected yet."""
+        if self._kept and (kept := self._kept.take(key)):
+            return kept
+        from caserver.client.connection import PROBED_WITHIN, Connection  # noqa: PLC0415 - loads slowly
+
+        return Connection(
+            self._host,
+            self._port or None,
+            socket_path=self._socket,
+            tls=files and _tls_context(self._settings, *files),
+            server_name=self._settings.tls_server_name or self._host,
+            timeout=CONNECT_TIMEOUT,
+            probes=self._settings.read_timeout > PROBED_WITHIN,
+        )
+
+    def _may_send_again(self, connection: Connection, failure: Exception, *, has_response: bool) -> bool:
+        """Return whether a failed request is sent again, on a new connection and with the same idempotency key."""
+        if isinstance(failure, _FilesChanged):  # the server must be verified again
+            return True
+        if has_response or self._interrupted or isinstance(failure, TimeoutError):
+            return False
+        return connection.calls > 1  # the server has closed a kept connection
+
+    def _release(self, key: object, connection: Connection, *, is_reusable: bool) -> None:
+        """Keep a connection for the next call, or close it."""
+        self._open.discard(connection)
+        if self._kept and is_reusable and connection.sock:
+            self._kept.keep(key, connection)
+        else:
+            connection.close()
 
     def _sign(self, files: object, date: str) -> None:
         """Pass a sign of life on, unless the ``files`` of the handshake have changed: its CA may be removed."""
@@ -420,6 +445,16 @@ class Client:
         return f'{method.capitalize()} "{scheme}://{shown}{target}"'
 
 
+def _read_body(response: HTTPResponse, into: BinaryIO | None) -> bytes:
+    """Return the body, or write that of a successful answer to ``into`` and return nothing."""
+    if into is None or response.status != _HTTP_OK:
+        return response.read(ANSWER_MAX + 1)
+    from caserver.client.connection import copy  # noqa: PLC0415 - loads slowly
+
+    copy(response, into)
+    return b""
+
+
 def _whole(answer: bytes) -> bytes:
     if len(answer) > ANSWER_MAX:
         remedy = "ask for fewer items, or fetch the answer with another HTTP client, such as curl"
@@ -430,6 +465,12 @@ def _whole(answer: bytes) -> bytes:
 def new_idempotency_key() -> str:
     """Return a key for all attempts of one write."""
     return os.urandom(16).hex()
+
+
+def _idempotency_key(method: str, given: str) -> str:
+    if method == "GET":
+        return ""
+    return given or new_idempotency_key()
 
 
 def _headers(settings: ClientSettings, idempotency_key: str, *, takes_signs: bool = False) -> dict[str, str]:
@@ -471,7 +512,7 @@ def _invalid(settings: ClientSettings) -> ClientError:
     return ClientError(f'invalid address "{without_password(settings.address)}"', remedy)
 
 
-def _tls_files(settings: ClientSettings) -> tuple[str | None, Secret | None, tuple[str, ...]]:
+def _tls_files(settings: ClientSettings) -> _TLSFiles:
     """Read the certificate and the key of the client, and the CAs."""
     cert, key = settings.client_cert, settings.client_key
     try:

@@ -87,22 +87,49 @@ class Peers:
 
 
 def _without_namesakes(partners: Sequence[TrustBundle], leaf: Leaf, ours: TrustBundle) -> Iterator[TrustBundle]:
-    """Leave out the roots that OpenSSL could take for another CA. It tries only the first issuer with a fitting name.
+    """Leave out the roots that OpenSSL could take for another CA.
 
-    A name belongs to the CA whose key ID is a hash of its key, because nobody else can have that key. Our names belong to us.
+    OpenSSL tries only the first issuer with a fitting name. A partner that copied the name of our root, or of another
+    partner's root, would make the handshakes of that CA fail.
     """
-    roots = {der: root for each in partners for der in each.roots if (root := _readable(der))}
-    owners = {der for der, root in roots.items() if _owns_key_id(root)}
-    our_names = {*_our_names(leaf, ours)} if partners else set()
+    if not partners:
+        return
+    names = _RootNames(partners, leaf, ours)
     for partner in partners:
-        usable = {der for der in partner.roots if der in roots}
-        others = {der for each in partners if each is not partner for der in each.roots}
-        taken = our_names | {_subject(roots[der]) for der in owners & others}
-        distinct = {der for der in usable if _is_distinct(roots[der], our_names if der in owners else taken)}
+        distinct = names.distinct_roots(partner)
         kept = tuple(der for der in partner.roots if der in distinct or der in ours.roots)
         if kept != partner.roots:
             _log.warning("ignored a root of %s: it is unreadable, or has the name of another CA", partner.trust_domain)
         yield TrustBundle(partner.trust_domain, kept)
+
+
+class _RootNames:
+    """Decides to which CA the name of a root belongs.
+
+    Our names belong to us. Any other name belongs to the root whose key ID is a hash of its own key, because only that CA
+    can have the key.
+    """
+
+    def __init__(self, partners: Sequence[TrustBundle], leaf: Leaf, ours: TrustBundle) -> None:
+        self._partners = partners
+        self._readable = {der: root for each in partners for der in each.roots if (root := _readable(der))}
+        self._owners = {der for der, root in self._readable.items() if _owns_key_id(root)}
+        self._ours = {*_our_names(leaf, ours)}
+
+    def distinct_roots(self, partner: TrustBundle) -> set[bytes]:
+        """Return the readable roots of a partner whose names belong to no other CA."""
+        of_others = self._names_of_others(partner)
+        found = set[bytes]()
+        for der in self._readable.keys() & partner.roots:
+            taken = self._ours if der in self._owners else self._ours | of_others
+            if _is_distinct(self._readable[der], taken):
+                found.add(der)
+        return found
+
+    def _names_of_others(self, partner: TrustBundle) -> set[_Name]:
+        """Return the names that the other partners own, also if this partner lists the same root beside its copy."""
+        others = {der for each in self._partners if each is not partner for der in each.roots}
+        return {_subject(self._readable[der]) for der in self._owners & others}
 
 
 def _readable(der: bytes) -> x509.Certificate | None:

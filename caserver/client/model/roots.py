@@ -145,39 +145,72 @@ def classify(ca: KnownCA, answer: RootsAnswer) -> News:
 def followed(ca: KnownCA, answer: RootsAnswer, now: Now, *, is_late: bool) -> KnownCA:
     """Return the CA after one of its answers; ClientError if it signs with a root that it has removed.
 
+    So neither a late server nor an old backup makes a client trust a withdrawn root again.
     ``is_late`` means that the client did not run just before, so others may have known the news for long, or not at all.
     """
     ca, answer = _after_returns(ca, answer)
-    news, barred = classify(ca, answer), _newly_barred(ca, answer, now)
-    kept = {name: each for name, each in ca.records.items() if not name.startswith(tuple(barred))}
-    marked = replace(ca, records=kept | barred)
-    listed = {each.name: each.der for each in answer.roots if _may_be_listed(marked.record(each.name), each)}
-    if answer.active.name not in listed:
-        raise ClientError(
-            f"the server signs with {answer.active}, which the CA has removed since; "
-            "after a restore, distrust and withdraw that root again"
-        )
-    gone: Lost | Removed | None = None  # the next record of a trusted root that the answer lacks
-    if answer.withdrawn is None:
-        gone = Removed(answer.index) if answer.index > ca.index else None  # an older state has removed nothing
-    elif News.WITHDRAWAL not in news or _repeats_withdrawal(ca, answer, is_late=is_late):
-        wait = 0.0 if listed.keys() <= ca.trusted else LATE_STEP if is_late else STEP
-        gone = _lost(now, wait, answer.window, news) if News.RESTORE in news else ca.lost
-    records: dict[str, Record] = {
-        **_latest(marked.having(Barred), answer.withdrawn or ()),
-        **_latest({**marked.having(Removed), **{name: gone for name in sorted(marked.trusted - {*listed}) if gone}}),
-        **dict.fromkeys(listed, Listed()),
-    }
+    marked = _with_bars(ca, _newly_barred(ca, answer, now))
+    listed = _acceptable_roots(marked, answer)
+    unlisted = _record_of_unlisted(ca, answer, listed.keys(), now, is_late=is_late)
+    # The same roots keep their first index. Otherwise the lower index of a late server would look like a restore.
+    has_same_roots = bool(ca.index) and listed.keys() == ca.trusted
     after = replace(
         ca,
         origin=ca.origin if answer.origin in ("", DEV) else answer.origin,  # a backup may be tried out with -dev
-        records=records,
-        index=min(ca.index, answer.index) if ca.index and listed.keys() == ca.trusted else answer.index,
+        records=_next_records(marked, answer, listed.keys(), unlisted),
+        index=min(ca.index, answer.index) if has_same_roots else answer.index,
         restored=answer.restored,
     )
     certificates = listed | {name: der for name, der in ca.certificates.items() if name in after.trusted}
     # The same roots keep their order; otherwise every service would reload.
     return after if certificates == ca.certificates else replace(after, certificates=certificates)
+
+
+def _with_bars(ca: KnownCA, barred: Mapping[str, Barred]) -> KnownCA:
+    """Return the CA with further barred roots. A bar replaces any other record of its root."""
+    others = {name: each for name, each in ca.records.items() if not name.startswith(tuple(barred))}
+    return replace(ca, records={**others, **barred})
+
+
+def _acceptable_roots(ca: KnownCA, answer: RootsAnswer) -> dict[str, bytes]:
+    """Return the roots of an answer that are neither barred nor removed, by fingerprint.
+
+    ClientError if the active root is not among them: the client would trade its working leaves for rejected ones.
+    """
+    listed = {each.name: each.der for each in answer.roots if _may_be_listed(ca.record(each.name), each)}
+    if answer.active.name not in listed:
+        raise ClientError(
+            f"the server signs with {answer.active}, which the CA has removed since; "
+            "after a restore, distrust and withdraw that root again"
+        )
+    return listed
+
+
+def _record_of_unlisted(
+    ca: KnownCA, answer: RootsAnswer, listed: Collection[str], now: Now, *, is_late: bool
+) -> Lost | Removed | None:
+    """Return the next record of the trusted roots that an answer lacks; None if the client drops them without a record."""
+    if answer.withdrawn is None:  # this cluster does not name its withdrawals, so any missing root may be withdrawn
+        return Removed(answer.index) if answer.index > ca.index else None  # an older state has removed nothing
+    news = classify(ca, answer)
+    if News.WITHDRAWAL in news and not _repeats_withdrawal(ca, answer, is_late=is_late):
+        return None  # the withdrawal may mean a lost root, which the cluster cannot name
+    if News.RESTORE not in news:
+        return ca.lost  # a handover goes on; without a handover, the root was retired
+    # A restore has lost these roots, but peers still have leaves below them.
+    if ca.trusted.issuperset(listed):  # no client needs time to learn a restored root
+        return _lost(now, 0.0, answer.window, news)
+    return _lost(now, LATE_STEP if is_late else STEP, answer.window, news)
+
+
+def _next_records(
+    ca: KnownCA, answer: RootsAnswer, listed: Collection[str], unlisted: Lost | Removed | None
+) -> dict[str, Record]:
+    """Return all records after an answer. Each trusted root that is not ``listed`` gets the record ``unlisted``."""
+    absent: dict[str, Record] = {**ca.having(Removed)}
+    if unlisted is not None:
+        absent |= dict.fromkeys(sorted(ca.trusted.difference(listed)), unlisted)
+    return {**_latest(ca.having(Barred), answer.withdrawn or ()), **_latest(absent), **dict.fromkeys(listed, Listed())}
 
 
 def handed_over(ca: KnownCA, now: Now, *, is_needed: bool) -> KnownCA:

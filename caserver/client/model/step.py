@@ -175,31 +175,69 @@ def root_problem(memory: Memory, name: str) -> str:
 
 
 def _answered(memory: Memory, answer: RootsAnswer, now: Now) -> Memory:
+    """Return the memory after an answer with the roots; ClientError if they must not be used.
+
+    Another CA waits in ``next_ca`` until its first leaf, so a client never trades a working identity for roots without a leaf.
+    """
     memory = _resumed(memory, answer, now)
-    is_starting = memory.started_at is not None and now.monotonic < memory.started_at + STEP
-    before, clock = ca_of(answer, memory.ca, memory.wanted), memory.clock.answered(answer.time, now)
-    jump = memory.clock.jump(answer.time, now)
-    ca = followed(before, answer, now, is_late=is_starting or jump > STEP)
-    ca = _with_bundles(ca, memory.next_ca if before is not memory.ca else None, answer)
+    before = ca_of(answer, memory.ca, memory.wanted)
+    is_ours = before is memory.ca
+    clock, jump = memory.clock.answered(answer.time, now), memory.clock.jump(answer.time, now)
+    ca = followed(before, answer, now, is_late=_is_starting(memory, now) or jump > STEP)
+    ca = _with_bundles(ca, None if is_ours else memory.next_ca, answer)
     if ca.lost is not None:
-        used = (each.used.issued for each in memory.services.values() if each.used)
-        is_needed = any(each.not_after > min(now.wall, clock.at(now)) and not ca.listed.accepts(each) for each in used)
-        ca = handed_over(ca, now, is_needed=is_needed)
-    services = memory.services
-    if abs(jump) > SKEW:  # the machine has slept through each pause, or a wrong clock has caused it
-        services = {name: replace(each, order_from=-inf) for name, each in services.items()}
-    if memory.last_answer is None or (memory.last_answer.signing, memory.listed) != (answer.signing, ca.listed):
-        window = answer.window if memory.started_at is None else 0.0  # a new process may end soon
-        services = {name: leaves.following(each, answer.signing, window, now) for name, each in services.items()}
-    ours, other = (ca, None) if before is memory.ca else (memory.ca, ca)
-    has_missed = ca.lost is not None and (memory.has_missed or max(jump, now.monotonic - memory.answered_at) > STEP)
-    memory = replace(memory, answered_at=now.monotonic, has_missed=has_missed)
+        time = min(now.wall, clock.at(now))  # either clock may be ahead
+        ca = handed_over(ca, now, is_needed=_needs_lost_root(memory, ca, time))
     memory = replace(
-        memory, services=services, ca=ours, next_ca=other, last_answer=answer, clock=clock, started_at=None
+        memory,
+        services=_rescheduled(memory, answer, ca, now, has_jumped=abs(jump) > SKEW),
+        ca=ca if is_ours else memory.ca,
+        next_ca=None if is_ours else ca,
+        last_answer=answer,
+        answered_at=now.monotonic,
+        has_missed=_has_missed_handover(memory, ca, jump, now),
+        clock=clock,
+        started_at=None,
     )
-    is_new = memory.grants is None and not any(each.newest for each in services.values())
-    if memory.lacks_grants and (is_new or not answer.grants):  # there is nothing to ask
-        return _granted(memory, Granted(dict.fromkeys(services, ""), answer.grants), now)
+    return _with_evident_grants(memory, answer, now)
+
+
+def _is_starting(memory: Memory, now: Now) -> bool:
+    """Return whether this is the first answer of a process that has only just started."""
+    return memory.started_at is not None and now.monotonic < memory.started_at + STEP
+
+
+def _needs_lost_root(memory: Memory, ca: KnownCA, time: float) -> bool:
+    """Return whether a leaf in use is valid at ``time`` and leads to no listed root. Dropping the lost roots would break it."""
+    used = (each.used.issued for each in memory.services.values() if each.used)
+    return any(leaf.not_after > time and not ca.listed.accepts(leaf) for leaf in used)
+
+
+def _has_missed_handover(memory: Memory, ca: KnownCA, jump: float, now: Now) -> bool:
+    """Return whether the client slept or was cut off during the present handover. Its peers may then reject its leaves."""
+    if ca.lost is None:
+        return False
+    return memory.has_missed or max(jump, now.monotonic - memory.answered_at) > STEP
+
+
+def _rescheduled(
+    memory: Memory, answer: RootsAnswer, ca: KnownCA, now: Now, *, has_jumped: bool
+) -> Mapping[str, Service]:
+    """Return the services with the times of their next orders. ``memory`` is from before the answer."""
+    services, last = memory.services, memory.last_answer
+    if has_jumped:  # the machine has slept through each pause, or a wrong clock has caused the pause
+        services = {name: replace(each, order_from=-inf) for name, each in services.items()}
+    if last is not None and last.signing == answer.signing and memory.listed == ca.listed:
+        return services
+    window = answer.window if memory.started_at is None else 0.0  # a new process may end soon
+    return {name: leaves.following(each, answer.signing, window, now) for name, each in services.items()}
+
+
+def _with_evident_grants(memory: Memory, answer: RootsAnswer, now: Now) -> Memory:
+    """Save the question for the grants if there is nothing to compare: the client has no leaf yet, or the CA no grants."""
+    is_new = memory.grants is None and not any(each.newest for each in memory.services.values())
+    if memory.lacks_grants and (is_new or not answer.grants):
+        return _granted(memory, Granted(dict.fromkeys(memory.services, ""), answer.grants), now)
     return memory
 
 
@@ -214,7 +252,7 @@ def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
 
 
 def _with_bundles(ca: KnownCA, next_ca: KnownCA | None, answer: RootsAnswer) -> KnownCA:
-    """Return the CA with its bundles. Until its first leaf, each answer makes a CA anew; ``next_ca`` is the last one."""
+    """Return the CA with its bundles. Each answer rebuilds a CA that has no leaf yet; ``next_ca`` is its former value."""
     if next_ca is not None and next_ca.is_same_ca(answer):
         ca = replace(ca, bundles=next_ca.bundles, bundles_version=next_ca.bundles_version)
     return ca if answer.bundles else replace(ca, bundles=Bundles(removed=ca.bundles.removed), bundles_version="")

@@ -5,7 +5,7 @@ A service may be able to change its files. So they supply the bytes of known roo
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from statistics import mode
 
 from msgspec import Struct
@@ -82,31 +82,66 @@ def from_trust(trust: Trust, bundle: TrustBundle | None, now: Now) -> KnownCA:
 
 
 def recalled(running: Identities, saved: Identities, services: Mapping[str, Files | None]) -> Identities:
-    """Return the identities to begin with: from before a reload, from the state file, and from the files of all services."""
+    """Return the identities to begin with: from before a reload, from the state file, and from the files of all services.
+
+    Neither stale files nor a stale state file bring a withdrawn root back, and no service adds a root for the others.
+    """
     files = {name: each for name, each in services.items() if each}
     trust = running.trust or saved.trust or _guessed(files)
     if trust is None:
         return running
-    files = {name: each for name, each in files.items() if each.leaf.trust_domain == trust.trust_domain}
+    files = _of_trust_domain(files, trust)
     bundles = _recalled_bundles(running, saved, trust, files)
-    found = {**running.unused, **saved.leaves, **{name: each.leaf for name, each in files.items()}, **running.leaves}
-    leaves = {name: leaf for name, leaf in found.items() if leaf.trust_domain == trust.trust_domain}
-    if not trust.index:  # no server has shown roots, so a service gets only those that it has already
-        own = {files[name].bundle if name in files else None for name in services}
-        return Identities(running.version, own.pop() if len(own) == 1 else None, leaves, trust, bundles=bundles)
-    if running.trust and running.bundle:
+    leaves = _recalled_leaves(running, saved, trust, files)
+    if not trust.index:  # no server has shown roots
+        return Identities(running.version, _common_bundle(services, files), leaves, trust, bundles=bundles)
+    if running.trust and running.bundle:  # a reload
         return Identities(running.version, running.bundle, leaves, trust, running.untouched, bundles=bundles)
-    # A full disk may have left the state file behind. A root that newer files lack may be withdrawn.
-    newer = {name: {*each.bundle.roots} for name, each in files.items() if each.may_be_newer(trust)}
-    left = trust.roots.intersection(*(map(fingerprint, each) for each in newer.values()))
-    if left and left != trust.roots:  # forget the others, or a later start could bring them back
-        trust = revised(replace(trust, roots=left), trust)
-    sources = filter(None, (saved.bundle, *(each.bundle for each in files.values())))
-    given = (der for each in sources for der in each.roots)
-    roots = tuple(der for der in dict.fromkeys(given) if fingerprint(der) in left)
-    untouched = frozenset(name for name, each in newer.items() if each != {*roots})
-    bundle = TrustBundle(trust.trust_domain, roots) if roots else None
+    trust, bundle, untouched = _recalled_roots(saved, trust, files)
     return Identities(running.version, bundle, leaves, trust, untouched, bundles=bundles)
+
+
+def _of_trust_domain(files: Mapping[str, Files], trust: Trust) -> dict[str, Files]:
+    return {name: each for name, each in files.items() if each.leaf.trust_domain == trust.trust_domain}
+
+
+def _recalled_leaves(
+    running: Identities, saved: Identities, trust: Trust, files: Mapping[str, Files]
+) -> dict[str, Leaf]:
+    """Return a leaf of our trust domain for each service that has one. Of its four sources, the later one wins."""
+    in_files = {name: each.leaf for name, each in files.items()}
+    found = {**running.unused, **saved.leaves, **in_files, **running.leaves}
+    return {name: leaf for name, leaf in found.items() if leaf.trust_domain == trust.trust_domain}
+
+
+def _common_bundle(services: Iterable[str], files: Mapping[str, Files]) -> TrustBundle | None:
+    """Return the roots that every service already has in its files. If they differ, one service may have added a root."""
+    found = {files[name].bundle if name in files else None for name in services}
+    return found.pop() if len(found) == 1 else None
+
+
+def _recalled_roots(
+    saved: Identities, trust: Trust, files: Mapping[str, Files]
+) -> tuple[Trust, TrustBundle | None, frozenset[str]]:
+    """Return the trust and its bundle after a restart, and the services whose files stay until a server answers.
+
+    After a full disk, the state file may be older than the files of services. So only the roots that all newer files
+    have stay trusted: any other root may have been withdrawn since.
+    """
+    newer = {name: {*each.bundle.roots} for name, each in files.items() if each.may_be_newer(trust)}
+    common = trust.roots.intersection(*(map(fingerprint, each) for each in newer.values()))
+    if common and common != trust.roots:  # forget the other roots, or a later start could bring them back
+        trust = revised(replace(trust, roots=common), trust)
+    roots = _certificates_of(common, saved, files)
+    untouched = frozenset(name for name, each in newer.items() if each != {*roots})
+    return trust, TrustBundle(trust.trust_domain, roots) if roots else None, untouched
+
+
+def _certificates_of(names: frozenset[str], saved: Identities, files: Mapping[str, Files]) -> tuple[bytes, ...]:
+    """Find the roots with these fingerprints. Any file may supply them, because a fingerprint fixes the bytes."""
+    sources = filter(None, (saved.bundle, *(each.bundle for each in files.values())))
+    offered = dict.fromkeys(der for each in sources for der in each.roots)
+    return tuple(der for der in offered if fingerprint(der) in names)
 
 
 def _recalled_bundles(running: Identities, saved: Identities, trust: Trust, files: Mapping[str, Files]) -> Bundles:

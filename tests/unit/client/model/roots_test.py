@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from caserver.client.client import ClientError
 from caserver.client.model.answer import DEV, Root, RootsAnswer
 from caserver.client.model.clocks import Now
-from caserver.client.model.roots import REMOVED_MAX, STEP, Barred, KnownCA, Listed, Removed, ca_of, followed
+from caserver.client.model.roots import LATE_STEP, REMOVED_MAX, STEP, Barred, KnownCA, Listed, Removed, ca_of, followed
 from caserver.client.model.stored import from_trust, to_trust
 from caserver.client.trust import fingerprint
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, root
@@ -178,3 +178,17 @@ def test_deadlines_that_were_stored_under_a_clock_ahead_end_in_time():
     lost = from_trust(to_trust(ca, LATE + 10**7), ca.bundle, Now(0.0, LATE)).lost
 
     assert (lost.move_at, lost.drop_at) == (STEP, 2 * STEP)
+
+
+def test_the_same_roots_keep_their_first_index_so_that_a_late_server_is_no_restore():
+    first = taken(None, shown("A", 5, withdrawn=""))
+
+    assert taken(first, shown("A", 9, withdrawn="")).index == 5
+    assert taken(first, shown("AB", 9, withdrawn="")).index == 9
+
+
+@pytest.mark.parametrize(("backup", "is_late", "wait"), [("A", False, 0), ("AC", False, STEP), ("AC", True, LATE_STEP)])
+def test_leaves_of_a_lost_root_wait_only_if_clients_must_learn_a_restored_root(backup, is_late, wait):
+    before = taken(None, shown("AB", 9, withdrawn=""))
+
+    assert followed(before, restored(backup), Now(0.0, LATE), is_late=is_late).lost.move_at == wait
