@@ -65,29 +65,21 @@ class Answers:
         await self.part.repeat(self._round)
 
     async def _round(self) -> None:
-        former, self._batch = self._batch, await self._next_batch()
-        orders = await _each(map(self._prepare, self._batch))
-        ready = {each: order for each, order in zip(self._batch, orders, strict=True) if order and not each.is_over}
-        self._batch = [*ready] or former
+        """Answer the next requests that are due, with at most one call for new leaves."""
+        ready = await self._next_orders()
         if self._dependencies.clock.monotonic() < self._held_until:
             await _each(map(self._hold, ready))
             return
         if not ready:
             return
         try:
+            # Each batch reads the bundle first, so that a stale signer hands out no leaf of a withdrawn root.
             waits_for = await self._roots.waits()
-            await _each(
-                self._deliver(each, each.kept, waits_for)
-                for each in ready
-                if each.kept and self._ahead(each.kept) > -_KEPT_FOR
-            )
-            ready = {each: order for each, order in ready.items() if not each.is_over and self._is_due(each)}
+            await self._deliver_kept(ready, waits_for)
+            ready = {each: order for each, order in ready.items() if self._is_due(each)}
             results = await self._sign([*ready.values()]) if ready else []
         except (ClientError, KubernetesError) as exc:
-            if isinstance(exc, UnexpectedResponse) and exc.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-                await _each(self._not_signed(each, exc.status, exc.text) for each in ready)
-            else:
-                await _each(self._delayed(each, _OUTAGE) for each in ready)
+            await self._note_failed_call(ready, exc)
             raise
         self.part.works()
         await _each(
@@ -95,8 +87,31 @@ class Answers:
             for (each, order), result in zip(ready.items(), results, strict=True)
         )
 
+    async def _next_orders(self) -> dict[Waiting, dict[str, Any]]:
+        """Wait until requests are due. Return those that need a leaf, each with its order."""
+        former, self._batch = self._batch, await self._next_batch()
+        orders = await _each(map(self._prepare, self._batch))
+        ready = {each: order for each, order in zip(self._batch, orders, strict=True) if order and not each.is_over}
+        self._batch = [*ready] or former
+        return ready
+
+    async def _deliver_kept(self, requests: Iterable[Waiting], waits_for: _WaitsFor) -> None:
+        """Deliver the leaves that earlier rounds have kept, unless they are too old."""
+        await _each(
+            self._deliver(each, each.kept, waits_for)
+            for each in requests
+            if each.kept and self._ahead(each.kept) > -_KEPT_FOR
+        )
+
+    async def _note_failed_call(self, requests: Iterable[Waiting], failure: ClientError | KubernetesError) -> None:
+        """Treat a refused call as the refusal of each request, and any other failure as an outage."""
+        if isinstance(failure, UnexpectedResponse) and failure.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            await _each(self._not_signed(each, failure.status, failure.text) for each in requests)
+        else:
+            await _each(self._delayed(each, _OUTAGE) for each in requests)
+
     def _is_due(self, waiting: Waiting) -> bool:
-        return waiting.due <= self._dependencies.clock.monotonic()
+        return not waiting.is_over and waiting.due <= self._dependencies.clock.monotonic()
 
     async def _next_batch(self) -> list[Waiting]:
         clock, watch = self._dependencies.clock, self._watch

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Protocol
@@ -205,38 +206,59 @@ class Check:
     # -- in a worker thread
 
     def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
-        """``proven`` is an earlier look that found this identity. It saves handshakes that the program would log as refused."""
+        """Return the chain that the program serves, and whether it has exactly the given roots.
+
+        ``proven`` is an earlier look that found this identity. It saves handshakes that the program would log as refused.
+        """
         leaf, name = given.leaf, _server_name(given.leaf, self._workload)
-        roots = _loaded(given.bundle.roots)
-        gone = _loaded([*{der for each in former for der in each.bundle.roots} - {*given.bundle.roots}])
-
-        def accepts(chain: peer_roots.Chain, key: Secret) -> bool:
-            pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
-            for _ in range(2):  # a program that ends just now hangs up like one that refuses us, but only once
-                again = self._probe.shake(name, pem, key, waits=True)
-                if again.error is not None and not again.chain:  # it has not seen our chain
-                    raise again.error
-                if not again.has_hung_up:
-                    return again.error is None
-            return False
-
+        roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
         try:
             first = self._probe.shake(name, leaf.chain_pem, leaf.key)
             if not first.chain:
                 return _Sight(error=str(first.error or "it shows no certificate"))
-            served = peer_roots.without_roots(read_all(first.chain), _loaded(leaf.chain), roots)
-            chain = tuple(each.public_bytes(Encoding.DER) for each in served)
-            others = _loaded([der for each in given.foreign for der in each.roots])
-            has_roots = peer_roots.names_roots(first.request, roots, gone, others)
+            chain = _served_chain(first, leaf, roots)
+            has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
             is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
             if has_roots is None and first.request and chain == leaf.chain:
-                now = self._clock.now().timestamp()
-                earlier = [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
-                own, is_proof = (_loaded(leaf.chain), leaf.key), bool(peer_roots.only_below(gone, roots, earlier))
+                # The program asks for a certificate, so its answers to former leaves show which roots it has.
+                own, earlier = (_loaded(leaf.chain), leaf.key), self._unexpired(former)
+                is_proof = bool(peer_roots.only_below(gone, roots, earlier))
+                accepts = partial(self._accepts, name)
                 has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
         except (OSError, ValueError, UnusableIdentity) as exc:
             return _Sight(error=str(exc))
         return _Sight(chain, has_roots, is_proof=is_proof)
+
+    def _unexpired(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
+        """Return chain and key of the former leaves that are still valid. The refusal of an expired leaf proves nothing."""
+        now = self._clock.now().timestamp()
+        return [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
+
+    def _accepts(self, server_name: str, chain: peer_roots.Chain, key: Secret) -> bool:
+        """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
+        pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
+        for _ in range(2):  # a program that ends just now hangs up like a program that refuses us, but only once
+            handshake = self._probe.shake(server_name, pem, key, waits=True)
+            if handshake.error is not None and not handshake.chain:  # it has not seen our chain
+                raise handshake.error
+            if not handshake.has_hung_up:
+                return handshake.error is None
+        return False
+
+
+def _gone_roots(given: Given, former: Sequence[Given]) -> list[x509.Certificate]:
+    """Return the roots of former identities that the program must no longer trust."""
+    return _loaded([*{der for each in former for der in each.bundle.roots} - {*given.bundle.roots}])
+
+
+def _foreign_roots(given: Given) -> list[x509.Certificate]:
+    return _loaded([der for each in given.foreign for der in each.roots])
+
+
+def _served_chain(handshake: Handshake, leaf: Leaf, roots: peer_roots.Chain) -> Chain:
+    """Return the chain of a handshake in the form of ``leaf.chain``."""
+    served = peer_roots.without_roots(read_all(handshake.chain), _loaded(leaf.chain), roots)
+    return tuple(each.public_bytes(Encoding.DER) for each in served)
 
 
 def _loaded(certificates: Sequence[bytes]) -> list[x509.Certificate]:

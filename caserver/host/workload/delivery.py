@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import zlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -165,23 +165,38 @@ class Delivery:
         ]
 
     async def _deliver_all(self, workloads: Sequence[Workload], identities: Identities) -> None:
-        """Deliver to all services at once. One whose disk hangs is left out until its call returns."""
+        """Deliver to all services at once. A service whose disk hangs is left out until its call returns."""
+        finished = await self._finished(self._start_deliveries(workloads, identities))
+        held = {each: finished.get(each) or Held(self.held(each).leaf, error=_HANGS) for each in workloads}
+        if held != self._held:
+            self._held = held
+            self._forget_all_but({each.service for each in workloads if each.directory})
+            self._on_change()
+
+    def _start_deliveries(
+        self, workloads: Sequence[Workload], identities: Identities
+    ) -> dict[Workload, asyncio.Task[Held]]:
+        """Start a delivery to each service whose former delivery has ended."""
         self._tasks = {service: task for service, task in self._tasks.items() if not task.done()}
         idle = (each for each in workloads if each.service not in self._tasks)
         started = {each: asyncio.create_task(self._deliver(each, identities)) for each in idle}
         self._tasks |= {each.service: task for each, task in started.items()}
+        return started
+
+    async def _finished(self, started: Mapping[Workload, asyncio.Task[Held]]) -> dict[Workload, Held]:
+        """Return the results of the deliveries that end in time, and log the others."""
         if started:
             await wait_at_most(self._clock, HANGS_AFTER, asyncio.wait(started.values()))
-        held = {each: task.result() for each, task in started.items() if task.done()}
-        for each in started.keys() - held.keys():
+        finished = {each: task.result() for each, task in started.items() if task.done()}
+        for each in started.keys() - finished.keys():
             _log.error("cannot write the files", service=each.service, directory=each.directory, error=_HANGS)
-        held = {each: held.get(each) or Held(self.held(each).leaf, error=_HANGS) for each in workloads}
-        if held != self._held:
-            self._held, services = held, {each.service for each in workloads if each.directory}
-            self._written = {name: each for name, each in self._written.items() if name in services}
-            self._loaded = {name: each for name, each in self._loaded.items() if name in services}
-            self._replaced = {name: each for name, each in self._replaced.items() if name in services}
-            self._on_change()
+        return finished
+
+    def _forget_all_but(self, services: Collection[str]) -> None:
+        """Forget what was written and loaded for services that no longer have files."""
+        self._written = {name: each for name, each in self._written.items() if name in services}
+        self._loaded = {name: each for name, each in self._loaded.items() if name in services}
+        self._replaced = {name: each for name, each in self._replaced.items() if name in services}
 
     async def _deliver(self, workload: Workload, identities: Identities) -> Held:
         leaf, bundle, before = identities.leaves.get(workload.service), identities.bundle, self.held(workload)

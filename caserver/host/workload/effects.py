@@ -36,13 +36,20 @@ _AWAITED = 30.0  # seconds for which a slow change is still expected to end soon
 
 @dataclass(slots=True)
 class _Uses:
-    """What the consumers of one service have; None where that is unknown."""
+    """The chains and roots that the consumers of one service have; None where they are unknown."""
 
     chains: list[Chain | None] = field(default_factory=list)
     bundles: list[Roots | None] = field(default_factory=list)
     obstacles: list[Obstacle | None] = field(default_factory=list)
     confirmed: bool = True
     unchecked: bool = False
+
+
+def _is_loading(history: History, uses: _Uses, progress: Progress | None) -> bool:
+    """Return whether the service has an identity that a command or a consumer has not taken yet."""
+    if not history.chain:
+        return False
+    return bool(progress) or {*uses.chains} != {history.chain} or {*uses.bundles} != {history.roots}
 
 
 class Effects:
@@ -130,33 +137,22 @@ class Effects:
         return self._effects
 
     def _effect(self, workload: Workload, progress: Progress | None, streams: Sequence[Stream], now: float) -> Effect:
-        service = workload.service
-        history = self._histories.get(service) or History()
-        uses = _Uses([history.chain], [history.roots])
-        if workload.directory is not None:
-            self._add_files(uses, workload, progress)
-        if workload in self._checks:
-            self._add_check(uses, workload, progress)
-        for stream in streams:
-            uses.chains += stream.chains(service)
-            uses.bundles += stream.bundles()
-            uses.obstacles.append(Obstacle.SECRET_REJECTED if stream.is_rejected else None)
-        self._add_expected(uses, service, now)
-        uses.obstacles.append(Obstacle.SOCKET_FAILED if self._sockets.has_failed(service) else None)
-        obstacle, restart_at = first_of(uses.obstacles), progress.restart_at if progress else None
-        if obstacle is None and restart_at is not None and not self._has_come(restart_at - PAUSE, now):
-            obstacle = Obstacle.RESTART_DUE
-        is_behind = progress or {*uses.chains} != {history.chain} or {*uses.bundles} != {history.roots}
+        """Return the oldest identity that any consumer of a service has, and the reason for its delay.
+
+        Reporting a newer identity would let a revocation end while a program still accepts the thief.
+        """
+        history = self._histories.get(workload.service) or History()
+        uses = self._uses(workload, history, progress, streams, now)
+        restart_at = progress.restart_at if progress else None
+        obstacle = first_of(uses.obstacles) or self._planned_restart(restart_at, now)
         is_pending = False
-        if obstacle is None and history.chain and is_behind:
-            since = self._pending.setdefault(service, now)
-            began = [self._unanswered[each] for each in streams if each.is_waiting]
-            began += [progress.busy_since] if progress and progress.busy_since is not None else []
-            if self._has_come(min([since + _LATE, *(each + SLOW for each in began)]), now):
+        if obstacle is None and _is_loading(history, uses, progress):
+            since = self._pending.setdefault(workload.service, now)
+            if self._has_come(self._reported_from(since, progress, streams), now):
                 obstacle = Obstacle.LOADING
             is_pending = not self._has_come(since + _AWAITED, now)
         else:
-            self._pending.pop(service, None)
+            self._pending.pop(workload.service, None)
         return Effect(
             *history.oldest(uses.chains, uses.bundles),
             confirmed=uses.confirmed,
@@ -166,6 +162,38 @@ class Effects:
             serves_bundle=workload.bundle_endpoint is not None,
             is_pending=is_pending,
         )
+
+    def _uses(
+        self, workload: Workload, history: History, progress: Progress | None, streams: Sequence[Stream], now: float
+    ) -> _Uses:
+        """Gather the identities and obstacles of all consumers of a service: files, checked program, and streams."""
+        service, uses = workload.service, _Uses([history.chain], [history.roots])
+        if workload.directory is not None:
+            self._add_files(uses, workload, progress)
+        if workload in self._checks:
+            self._add_check(uses, workload, progress)
+        for stream in streams:
+            uses.chains += stream.chains(service)
+            uses.bundles += stream.bundles()
+            if stream.is_rejected:
+                uses.obstacles.append(Obstacle.SECRET_REJECTED)
+        self._add_expected(uses, service, now)
+        if self._sockets.has_failed(service):
+            uses.obstacles.append(Obstacle.SOCKET_FAILED)
+        return uses
+
+    def _planned_restart(self, restart_at: float | None, now: float) -> Obstacle | None:
+        """Return the obstacle for a restart that is further away than the usual pause between commands."""
+        if restart_at is None or self._has_come(restart_at - PAUSE, now):
+            return None
+        return Obstacle.RESTART_DUE
+
+    def _reported_from(self, since: float, progress: Progress | None, streams: Sequence[Stream]) -> float:
+        """Return when a delay that began at ``since`` becomes an obstacle. A slow command or client is reported sooner."""
+        began = [self._unanswered[each] for each in streams if each.is_waiting]
+        if progress and progress.busy_since is not None:
+            began.append(progress.busy_since)
+        return min([since + _LATE, *(each + SLOW for each in began)])
 
     def _has_come(self, time: float, now: float) -> bool:
         """Return whether a time has come. Otherwise the effects are derived again then."""

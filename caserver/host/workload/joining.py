@@ -70,10 +70,35 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
     stays with its trust domain, unless ``wanted`` names the new one. ClientError if the join fails; it can be repeated.
     """
-    access = wanted.access
     given, before = read_join(join_file), _read(state_dir, repair=True)
     if before is not None and given.host in before.hosts:
         return None
+    _require_all_services(join_file, given, wanted)
+    addresses = tuple(f"https://{each}" for each in given.servers)
+    settings = replace(wanted.access.client, token=None, https=True, verify=True)
+    known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
+    ca = Servers(wanted.access.servers or addresses, settings=settings, start=start, authorities=known, runtime=runtime)
+    ca.check = _trust_domain  # no request goes to a server that has not shown its CA
+    try:
+        with closing(ca):
+            roots = ca.roots()
+            trust_domain = _trust_domain(roots)
+            _refuse_other_trust_domain(join_file, trust_domain, wanted, before)
+            _refuse_namesake(join_file, wanted.state_path, roots)
+            key, answer = _send(ca, given, join_file, state_dir, roots)
+        pems = ca.authorities.pems if given.fingerprints else ()
+        if pems:
+            ca.authorities.warn_of_others(settings)
+        inherited = leaf_hashes(read_state(wanted.state_path))
+        joined = _Joined(addresses, pems, trust_domain, (given.host,), given.fixed, inherited)
+        _record(state_dir, joined, key, answer.headers.get("X-Caserver-Member"))
+    except OSError as exc:
+        raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
+    return answer
+
+
+def _require_all_services(join_file: Path, given: JoinString, wanted: Settings) -> None:
+    """Refuse a join string that lacks a service of this host. It replaces the former one, so that service would lose its leaves."""
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
         remedy = (
@@ -82,32 +107,26 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
         raise ClientError(
             f"{join_file} does not allow {', '.join(missing)}, and it would replace any former one", remedy
         )
-    addresses = tuple(f"https://{each}" for each in given.servers)
-    settings = replace(access.client, token=None, https=True, verify=True)
-    known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
-    ca = Servers(access.servers or addresses, settings=settings, start=start, authorities=known, runtime=runtime)
-    ca.check = _trust_domain  # no request goes to a server that has not shown its CA
-    try:
-        with closing(ca):
-            roots = ca.roots()
-            found = _trust_domain(roots)
-            if found != (expected := wanted.trust_domain or (before.trust_domain if before else found)):
-                remedy = f'check the file; to move this host, set trust_domain = "{found}"'
-                raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
-            _refuse_namesake(join_file, wanted.state_path, roots)
-            key, answer = _send(ca, given, join_file, state_dir, roots)
-        if pems := ca.authorities.pems if given.fingerprints else ():
-            ca.authorities.warn_of_others(settings)
-        inherited = leaf_hashes(read_state(wanted.state_path))
-        with _locked(state_dir):
-            before = _read(state_dir, repair=True)  # another process may have joined meanwhile
-            hosts = (*(each for each in (before.hosts if before else ()) if each != given.host), given.host)
-            own, ids = answer.headers.get("X-Caserver-Member"), before.ids if before else {}
-            ids = ids | {given.host: own} if own else ids
-            _write(state_dir, _Joined(addresses, pems, found, hosts, given.fixed, inherited, ids), key)
-    except OSError as exc:
-        raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
-    return answer
+
+
+def _refuse_other_trust_domain(join_file: Path, found: str, wanted: Settings, before: _Joined | None) -> None:
+    """Keep a wrong file from moving this host to another cluster. Only the setting ``trust_domain`` allows a move."""
+    expected = wanted.trust_domain or (before.trust_domain if before else found)
+    if found != expected:
+        remedy = f'check the file; to move this host, set trust_domain = "{found}"'
+        raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
+
+
+def _record(state_dir: Path, joined: _Joined, key: StoredKey, own_id: str | None) -> None:
+    """Store a join and its key, together with the history of the earlier joins. ``own_id`` is as in ``_Joined.ids``."""
+    (host,) = joined.hosts
+    with _locked(state_dir):
+        before = _read(state_dir, repair=True)  # another process may have joined meanwhile
+        hosts, ids = (before.hosts, before.ids) if before else ((), {})
+        hosts = (*(each for each in hosts if each != host), host)
+        if own_id:
+            ids = ids | {host: own_id}
+        _write(state_dir, msgspec.structs.replace(joined, hosts=hosts, ids=ids), key)
 
 
 def host_id(state_dir: Path) -> str | None:

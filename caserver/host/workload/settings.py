@@ -7,7 +7,7 @@ import re
 import shlex
 import shutil
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from msgspec import Struct
@@ -242,28 +242,45 @@ def _socket(fields: Fields) -> Path | None:
 
 
 def _check_together(top: Fields, settings: Settings) -> None:
-    """Check what concerns several workloads, or a workload and the shared socket."""
-    taken: dict[Path, str] = {} if settings.socket is None else {settings.socket: "socket"}
+    """Report the faults that concern several workloads, or a workload and the settings of the agent."""
+    paths: dict[Path, str] = {} if settings.socket is None else {settings.socket: "socket"}
     listeners = {settings.metrics: "metrics_addr"}
-    has_state = (
-        settings.state_file or settings.socket or any(each.directory or each.socket for each in settings.workloads)
-    )
-    for each in settings.workloads:
-        where = f"workload.{each.service}"
-        for key, path in (("socket", each.socket), ("directory", each.directory)):
-            first = where if path is None else taken.setdefault(path, f"{where}.{key}")
-            if path is not None and first != f"{where}.{key}":
-                top.faults.append(Fault(f"{where}.{key}", f"{path} is also {first}", "give each its own path"))
-        if each.check and each.directory is None and settings.state_file is None:
+    for workload in settings.workloads:
+        where = f"workload.{workload.service}"
+        top.faults.extend(_path_faults(workload, where, paths))
+        if workload.check and workload.directory is None and settings.state_file is None:
             problem = "the agent has no private place for the former leaves that it shows to the program"
             top.faults.append(Fault(f"{where}.check", problem, "set state_file, or directory"))
-        if each.bundle_endpoint is not None:
-            key = f"{where}.bundle_endpoint"
-            if (first := listeners.setdefault(each.bundle_endpoint, key)) != key:
-                top.faults.append(Fault(key, f"this address is also {first}", "give each its own port"))
-            if not has_state:
-                top.faults.append(Fault(key, "the agent has no place for its state", "set state_file, or directory"))
-        elif each.socket is None and each.directory is None and (each.user is None or settings.socket is None):
+        if workload.bundle_endpoint is not None:
+            top.faults.extend(
+                _endpoint_faults(settings, workload.bundle_endpoint, f"{where}.bundle_endpoint", listeners)
+            )
+        elif not _has_consumer(settings, workload):
             problem = "nobody gets this identity"
             remedy = "set directory (-out) for files, socket for a socket of its own, or user for the shared socket"
             top.faults.append(Fault(where, problem, remedy))
+
+
+def _path_faults(workload: Workload, where: str, taken: dict[Path, str]) -> Iterator[Fault]:
+    """Enter the paths of a workload in ``taken``, each with its key. Yield a fault for a path that another key has."""
+    for key, path in ((f"{where}.socket", workload.socket), (f"{where}.directory", workload.directory)):
+        if path is not None and (first := taken.setdefault(path, key)) != key:
+            yield Fault(key, f"{path} is also {first}", "give each its own path")
+
+
+def _endpoint_faults(
+    settings: Settings, address: tuple[str, int], key: str, taken: dict[tuple[str, int] | None, str]
+) -> Iterator[Fault]:
+    """Enter the address of a bundle endpoint in ``taken``, and yield the faults of this endpoint."""
+    if (first := taken.setdefault(address, key)) != key:
+        yield Fault(key, f"this address is also {first}", "give each its own port")
+    if not (
+        settings.state_file or settings.socket or any(each.directory or each.socket for each in settings.workloads)
+    ):
+        yield Fault(key, "the agent has no place for its state", "set state_file, or directory")
+
+
+def _has_consumer(settings: Settings, workload: Workload) -> bool:
+    """Return whether a program can get the identity: from files, from its own socket, or from the shared socket."""
+    uses_shared_socket = workload.user is not None and settings.socket is not None
+    return workload.directory is not None or workload.socket is not None or uses_shared_socket
