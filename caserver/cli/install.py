@@ -6,7 +6,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -247,41 +247,76 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
 
 def install_workload(machine: Machine, parsed: Parsed) -> None:
     """Join, add a service to the workload agent, and start it."""
-    from caserver.client.join_file import read_join  # noqa: PLC0415 - as above
-    from caserver.host.workload.joining import former_host, has_joined, join  # noqa: PLC0415
-
-    if unprintable := [each.name for each in _HOST if not parsed.text(each.name).isprintable()]:
-        raise UsageError(f"-{unprintable[0]} has a control character")
-    service, state = parsed.text("service"), machine.at(STATE)
-    block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
-    block |= {key: str(Path(value).absolute()) for key, value in block.items() if key in _PLACES}
+    _refuse_control_characters(parsed)
+    service, block = parsed.text("service"), _workload_block(parsed)
     join_file = Path(parsed.text("join-file")).absolute() if parsed.text("join-file") else None
     machine.require(*_PRIVATE)
-    servers = read_join(join_file).servers if join_file else ()
-    if not (join_file or machine.dry_run or has_joined(state)):
-        raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
+    servers = _servers_to_join(machine, join_file)
     text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
-        place = Path(os.path.realpath(block[key] if key == "directory" else Path(block[key]).parent))
-        if place.is_relative_to(RUNTIME):
-            continue
-        if place == place.parent or any(map(place.is_relative_to, ("/run", *_PRIVATE))):
-            raise CommandFailed(f"the unit cannot use {place}; give a path below /run/caserver, or one on a disk")
-        machine.directory(str(place))
-        setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
-        machine.file(f"{UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
+        _plan_write_access(machine, service, key, block[key])
     machine.file(WORKLOAD, text)
-    joined = join_file is not None and not machine.dry_run and join(join_file, state, settings) is not None
-    if join_file and machine.dry_run:
-        say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {STATE}")
-    elif joined:
-        hint = former_host(state)
-        say(f"Joined. You can delete {join_file}." + (f"\nNote: {hint}" if hint else ""))
+    joined = join_file is not None and _join(machine, join_file, servers, settings)
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
-    if "directory" in block and not machine.dry_run and not machine.at(f"{block['directory']}/cert.pem").exists():
+    if "directory" in block and not machine.dry_run:
+        _require_certificate(machine, service, block["directory"])
+
+
+def _refuse_control_characters(parsed: Parsed) -> None:
+    for flag in _HOST:
+        if not parsed.text(flag.name).isprintable():
+            raise UsageError(f"-{flag.name} has a control character")
+
+
+def _workload_block(parsed: Parsed) -> dict[str, str]:
+    """Return the settings of the service for workload.hcl, with absolute paths."""
+    block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
+    return block | {key: str(Path(value).absolute()) for key, value in block.items() if key in _PLACES}
+
+
+def _servers_to_join(machine: Machine, join_file: Path | None) -> Sequence[str]:
+    """Return the servers in the join string. Only a dry run, or a host that has joined, needs no such string."""
+    from caserver.client.join_file import read_join  # noqa: PLC0415 - loads the certificate library
+    from caserver.host.workload.joining import has_joined  # noqa: PLC0415
+
+    if join_file is not None:
+        return read_join(join_file).servers
+    if not (machine.dry_run or has_joined(machine.at(STATE))):
+        raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
+    return ()
+
+
+def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> None:
+    """Plan that the unit may write to the ``directory`` of a service, or beside its ``socket``."""
+    place = Path(os.path.realpath(path if key == "directory" else Path(path).parent))
+    if place.is_relative_to(RUNTIME):
+        return
+    if place == place.parent or any(map(place.is_relative_to, ("/run", *_PRIVATE))):
+        raise CommandFailed(f"the unit cannot use {place}; give a path below /run/caserver, or one on a disk")
+    machine.directory(str(place))
+    setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
+    machine.file(f"{UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
+
+
+def _join(machine: Machine, join_file: Path, servers: Sequence[str], settings: Settings) -> bool:
+    """Join now, unless this is a dry run or the string was used here; return whether the host has a new key."""
+    from caserver.host.workload.joining import former_host, join  # noqa: PLC0415 - loads the certificate library
+
+    if machine.dry_run:
+        say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {STATE}")
+        return False
+    if join(join_file, machine.at(STATE), settings) is None:
+        return False
+    hint = former_host(machine.at(STATE))
+    say(f"Joined. You can delete {join_file}." + (f"\nNote: {hint}" if hint else ""))
+    return True
+
+
+def _require_certificate(machine: Machine, service: str, directory: str) -> None:
+    if not machine.at(f"{directory}/cert.pem").exists():
         remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"
-        raise CommandFailed(f"{block['directory']} has no certificate yet, and the agent keeps trying; {remedy}")
+        raise CommandFailed(f"{directory} has no certificate yet, and the agent keeps trying; {remedy}")
 
 
 def _install(parsed: Parsed, _: Mapping[str, str]) -> None:

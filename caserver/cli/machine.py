@@ -176,25 +176,41 @@ class Machine:
         """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed or ``force`` is set."""
         pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
         changed = bool(self.steps) or pending.exists()
-        has_systemd = self.has_systemd()
-        enabled, active = (
-            has_systemd and not self.execute(["systemctl", each, self.unit])[0] for each in ("is-enabled", "is-active")
-        )
+        enabled, active = self._unit_state()
         if changed:
             self.command("systemctl", "daemon-reload")
-        if start and not enabled:
-            self.command("systemctl", "enable", self.unit)
-        if start and (not active or ((changed or force) and restart)):
-            self.command("systemctl", "restart" if active else "start", self.unit)
-        if changed and not self.dry_run:
+        if start:
+            self._plan_start(enabled=enabled, active=active, restart=restart and (changed or force))
+        if self.dry_run:
+            self.take_steps()
+            return
+        if changed:
             pending.touch()
         self.take_steps()
-        if self.dry_run:
-            return
         pending.unlink(missing_ok=True)
-        if start or active:
-            say(f"{self.unit} is running." if self.steps else f"{self.unit} is installed and running; no file changed.")
-        else:
+        self._report(is_running=start or active, needs_restart=changed and active and not restart)
+
+    def _unit_state(self) -> tuple[bool, bool]:
+        """Return whether the unit is enabled, and whether it is active."""
+        if not self.has_systemd():
+            return False, False
+        enabled, active = (self.execute(["systemctl", each, self.unit])[0] == 0 for each in ("is-enabled", "is-active"))
+        return enabled, active
+
+    def _plan_start(self, *, enabled: bool, active: bool, restart: bool) -> None:
+        if not enabled:
+            self.command("systemctl", "enable", self.unit)
+        if not active:
+            self.command("systemctl", "start", self.unit)
+        elif restart:
+            self.command("systemctl", "restart", self.unit)
+
+    def _report(self, *, is_running: bool, needs_restart: bool) -> None:
+        if not is_running:
             say(f"{self.unit} is installed. To start it: systemctl enable --now {self.unit}")
-        if changed and active and not restart:
+        elif self.steps:
+            say(f"{self.unit} is running.")
+        else:
+            say(f"{self.unit} is installed and running; no file changed.")
+        if needs_restart:
             say(f"It was not restarted. Run `systemctl restart {self.unit}`, on one server at a time.")

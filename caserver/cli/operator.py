@@ -162,19 +162,9 @@ def following(parsed: Parsed, environ: Mapping[str, str]) -> API:
 
 
 def _keyring(document: Any) -> str:
-    servers = [["Node", "Keys (first seals)", "Used in data_dir"]]
-    for node in document.get("Nodes") or ():
-        held = node.get("Keys") or () if node.get("Announced") else ("unknown",)
-        servers.append([str(node.get("Node", "")), ", ".join(held), ", ".join(node.get("Stored") or ()) or "-"])
-    keys = [["Key", "Seals", "Removable"]]
-    new = document.get("NewKeys") or ()
-    for key in document.get("Keys") or ():
-        removable = "yes" if key.get("Removable") else "no: " + "; ".join(key.get("NeededBecause") or ())
-        if key.get("Removable") and key.get("ID") in new:
-            removable = "no: it is the new key"
-        keys.append([str(key.get("ID", "")), str(len(key.get("Seals") or ())), removable])
-    text = table(servers) + "\n" + table(keys)
-    if any(key.get("Removable") and key.get("ID") not in new for key in document.get("Keys") or ()):
+    keys, new = document.get("Keys") or (), document.get("NewKeys") or ()
+    text = _keys_by_server(document.get("Nodes") or ()) + "\n" + _key_uses(keys, new)
+    if _has_removable_key(keys, new):
         text += (
             "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it: "
             "delete them, too.\n"
@@ -182,7 +172,34 @@ def _keyring(document: Any) -> str:
     if steps := document.get("BeforeRemoval"):
         text += "\nThe CA of HTTPS changes with the secret.\n" + "".join(f"* {each}\n" for each in steps)
     text += hosts_text(document) + older_roots_text(document)
-    return text + (f"\nNext: {step}\n" if (step := document.get("NextStep")) else "")
+    if step := document.get("NextStep"):
+        text += f"\nNext: {step}\n"
+    return text
+
+
+def _keys_by_server(nodes: Sequence[Any]) -> str:
+    rows = [["Node", "Keys (first seals)", "Used in data_dir"]]
+    for node in nodes:
+        held = (node.get("Keys") or ()) if node.get("Announced") else ("unknown",)
+        rows.append([str(node.get("Node", "")), ", ".join(held), ", ".join(node.get("Stored") or ()) or "-"])
+    return table(rows)
+
+
+def _key_uses(keys: Sequence[Any], new: Sequence[str]) -> str:
+    rows = [["Key", "Seals", "Removable"]]
+    for key in keys:
+        if not key.get("Removable"):
+            removable = "no: " + "; ".join(key.get("NeededBecause") or ())
+        elif key.get("ID") in new:
+            removable = "no: it is the new key"
+        else:
+            removable = "yes"
+        rows.append([str(key.get("ID", "")), str(len(key.get("Seals") or ())), removable])
+    return table(rows)
+
+
+def _has_removable_key(keys: Sequence[Any], new: Sequence[str]) -> bool:
+    return any(key.get("Removable") and key.get("ID") not in new for key in keys)
 
 
 def hosts_text(keyring: Any) -> str:

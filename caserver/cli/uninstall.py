@@ -7,7 +7,7 @@ import os
 import re
 import shlex
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path, PurePath
@@ -147,25 +147,46 @@ def _plan_stop(machine: Machine, unit: str) -> None:
 
 def _kept(machine: Machine, part: Part, settings: Installed, *, erase: bool) -> dict[str, str]:
     """Return the paths of a part that stay, each with its reason if it needs one."""
-    owned, kept = _owned(machine, part), {}
+    owned = _owned(machine, part)
+    kept = _kept_of_ours(machine, part, owned, erase=erase)
+    kept |= _own_places(machine, part, settings, owned) | _own_files(machine)
+    if why := _reason_to_keep_secret(machine, settings, kept):
+        for path in (places.SECRET, places.CONFIGS):  # the settings stay with the secret, so that a second run agrees
+            if path in owned:
+                kept.setdefault(path, why)
+    return kept
+
+
+def _kept_of_ours(machine: Machine, part: Part, owned: Sequence[str], *, erase: bool) -> dict[str, str]:
+    """Return the paths from ``install`` that stay. Without ``erase``, only the unedited files of ``deploy/`` go."""
+    kept = {}
     for path in owned:
-        if not (erase or (path in part.shipped and machine.is_shipped(part.shipped[path], path))):
-            kept[path] = "edited" if path in part.shipped else ""
+        is_shipped = path in part.shipped
+        may_go = erase or (is_shipped and machine.is_shipped(part.shipped[path], path))
+        if not may_go:
+            kept[path] = "edited" if is_shipped else ""
         elif reason := _reason_to_keep(machine, path):
             kept[path] = reason
+    return kept
+
+
+def _own_places(machine: Machine, part: Part, settings: Installed, owned: Sequence[str]) -> dict[str, str]:
+    """Return the existing places that the operator has chosen in the settings, outside the paths from ``install``."""
+    found = {}
     for path in (each for key in part.place_keys for each in settings.texts(key)):
         is_ours = any(PurePath(os.path.normpath(path)).is_relative_to(each) for each in owned)
         if path.startswith("/") and not is_ours and os.path.lexists(machine.at(path)):
-            kept[path] = "your own"
-    kept |= _own_files(machine)
-    # Any directory that stays may hold sealed data. The settings stay with the secret, so that a second run agrees.
-    if not settings.is_complete or any(os.path.isdir(machine.at(each)) for each in kept):  # noqa: PTH112 - may be closed
-        why = (
-            "for data or backups in the directories that stay" if settings.is_complete else "the settings have a fault"
-        )
-        for path in (each for each in (places.SECRET, places.CONFIGS) if each in owned):
-            kept.setdefault(path, why)
-    return kept
+            found[path] = "your own"
+    return found
+
+
+def _reason_to_keep_secret(machine: Machine, settings: Installed, kept: Iterable[str]) -> str:
+    """Return why the cluster secret stays. Any directory that stays may hold sealed data, which is lost without the secret."""
+    if not settings.is_complete:
+        return "the settings have a fault"
+    if any(os.path.isdir(machine.at(each)) for each in kept):  # noqa: PTH112 - may be closed
+        return "for data or backups in the directories that stay"
+    return ""
 
 
 def _plan(machine: Machine, part: Part, *, erase: bool) -> dict[str, str]:
