@@ -394,31 +394,48 @@ class Receipts:
         return self._page(peer)
 
     def _page(self, peer: _Peer) -> ReceiptPage:
+        """Return the next receipts and reports that a peer lacks. Both share one sequence of numbers."""
         first = bisect_right(self._order, peer.sent, key=itemgetter(0))
-        news, reported = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
-        numbers = sorted([number for part in (news, reported) for number, _ in part])
+        receipts, reports = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
+        numbers = sorted(map(itemgetter(0), [*receipts, *reports]))
         more = len(numbers) > PAGE
-        until, has_reports = numbers[PAGE - 1] if more else self._number, self._takes_reports
-        has_tallies = not more and self._log.state.level >= TALLIES_LEVEL  # never before the receipts that they count
-        if has_tallies:
-            peer.offered = self._number
-        current = [each for number, each in news if until >= number == self._known[each.serial, each.holder][0]]
-        reports = [each for number, each in reported if number <= until and self._reports.is_current(number, each)]
-        return ReceiptPage(
+        until = numbers[PAGE - 1] if more else self._number
+        plain, of_pods = self._current_receipts(receipts, until)
+        page = ReceiptPage(
             process=self._process,
             after=peer.sent,
             until=until,
             more=more,
-            receipts=tuple([each for each in current if not isinstance(each, PodReceipt)]),
+            receipts=plain,
             received=(peer.process, peer.received),
             floor=self._floor,
             restore=self._latest_restore(),
-            tallies=tuple(self._tallies.after(peer.tallied)) if has_tallies else UNSET,
-            pod_receipts=tuple([each for each in current if isinstance(each, PodReceipt)]) or UNSET,
+            pod_receipts=of_pods or UNSET,
             signers=tuple(self._pods.signers.values()) or UNSET,
-            reports=tuple(reports) if has_reports and reports else UNSET,
-            bundle_read_at=self._bundle_read_at if has_reports and self._bundle_read_at else UNSET,
         )
+        if not more and self._log.state.level >= TALLIES_LEVEL:  # tallies never precede the receipts that they count
+            peer.offered = self._number
+            page = replace(page, tallies=tuple(self._tallies.after(peer.tallied)))
+        return self._with_reports(page, reports) if self._takes_reports else page
+
+    def _current_receipts(
+        self, numbered: Iterable[tuple[int, Receipt]], until: int
+    ) -> tuple[tuple[Receipt, ...], tuple[PodReceipt, ...]]:
+        """Return the receipts up to a number that no later receipt has replaced: the plain ones, and those of pods."""
+        plain, of_pods = list[Receipt](), list[PodReceipt]()
+        for number, receipt in numbered:
+            if number > until or number != self._known[receipt.serial, receipt.holder][0]:
+                continue
+            if isinstance(receipt, PodReceipt):
+                of_pods.append(receipt)
+            else:
+                plain.append(receipt)
+        return tuple(plain), tuple(of_pods)
+
+    def _with_reports(self, page: ReceiptPage, numbered: Iterable[tuple[int, Reported]]) -> ReceiptPage:
+        """Add the members of a page that only servers which take reports can read."""
+        current = (each for number, each in numbered if number <= page.until and self._reports.is_current(number, each))
+        return replace(page, reports=tuple(current) or UNSET, bundle_read_at=self._bundle_read_at or UNSET)
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
         if page.process != peer.process:

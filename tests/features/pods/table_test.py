@@ -57,3 +57,25 @@ def test_a_caller_in_a_loop_does_not_lengthen_the_list_of_its_pod():
 
     ends = [each.not_after for each in table.in_use(2 * HOUR)]
     assert (len(ends), max(ends)) == (7, first.not_after)
+
+
+def test_a_full_table_keeps_all_signers_and_then_drops_one_of_the_busiest_caller():
+    table = PodTable(lambda *_: True)
+    table.add_signer(Signer("real", "honest", "", HOUR, 0), 0)
+    for number in range(1, SIGNERS_MAX):
+        table.add_signer(Signer(str(number), "liar", "", HOUR, number), number)
+    full = {*table.signers}
+
+    table.add_signer(Signer("last", "liar", "", HOUR, SIGNERS_MAX), SIGNERS_MAX)
+
+    assert len(full) == len(table.signers) == SIGNERS_MAX
+    assert full - {*table.signers} == {("1", "liar")}
+
+
+def test_undelivered_leaves_keep_the_last_expiry_for_each_root():
+    ends = [("old", 9), ("old", 7), ("new", 5), ("new", 6)]
+    table = PodTable(lambda *_: True)
+    for number, (root, end) in enumerate(ends):
+        table.add(replace(RECEIPTS[0], serial=number, index=number, root_id=root, not_after=end * HOUR, delivered_at=0))
+
+    assert {(each.root_id, each.not_after // HOUR) for each in table.in_use(HOUR)} == {("old", 9), ("new", 6)}

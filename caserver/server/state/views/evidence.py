@@ -7,7 +7,7 @@ It only tells a holder that is still moving from one that is silent.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from math import ceil, inf
 
 from msgspec import Struct, field
@@ -28,6 +28,8 @@ from caserver.server.state.views.reported import GRACE, Goal, Reported, Revocati
 
 _HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 ALL_SERVICES = "(all)"  # in the place of the service of a partner
+
+_Lagging = tuple[Reported, RevocationStep]  # a report, and the first step that it lacks
 
 
 class Finding(Value, frozen=True, array_like=True):
@@ -165,42 +167,89 @@ class _Scale:
         return self._finding(holding, Reason.MOVING if is_in_time else late)
 
     def by_reports(self, holding: Holding) -> Finding | None:
-        """Judge a holder by its own word."""
-        evidence, goal, now = self.evidence, self._goal, self._timing.now
-        reports = goal.running(holding.reports, now, is_step_new=self._is_in_time(goal.step))
-        counted = {each.reporter for each in reports}
-        unseen = [
-            each for each in holding.reports if not (each.reporter in counted or each.is_last) and goal.lacking(each)
-        ]
-        evidence.has_unseen |= bool(unseen)
-        if left := {each.place for each in unseen if not each.is_transient}:
-            evidence.taken_over.append(title := f"{holding.service} on {holding.name}")
-            attended = {each.place for each in holding.reports if each.reporter in counted or not goal.lacking(each)}
-            evidence.unattended += [title] if left - attended else []
-        if not reports:  # its programs have ended
+        """Judge a holder by its reports. It has moved only when each of its running processes says so.
+
+        A leaf that was sent proves nothing: a host with a failing reload or a full disk still accepts a thief.
+        """
+        evidence, goal = self.evidence, self._goal
+        running = goal.running(holding.reports, self._timing.now, is_step_new=self._is_in_time(goal.step))
+        silent = self._silent_and_behind(holding, running)
+        evidence.has_unseen |= bool(silent)
+        self._note_takeover(holding, running, silent)
+        if not running:  # its programs have ended
             return None
-        if all(each.roots and self._past.issuperset(each.roots) for each in reports):
+        if all(map(self._has_only_past_roots, running)):
             self._cut_off(holding)
             return None
         evidence.has_reports = True
-        evidence.serves_bundle |= any(each.serves_bundle for each in reports)
-        lagging = [(each, step) for each in reports if (step := goal.lacking(each)) is not None]
-        awaited = [(each, step) for each, step in lagging if not self._is_excused(each, step)]
-        if awaited:
+        evidence.serves_bundle |= any(each.serves_bundle for each in running)
+        if awaited := self._awaited(running):
             evidence.awaited += 1
-            report, step = max(awaited, key=lambda each: each[0].obstacle_at(now) in FAILURES)
-            if len(reports) > 1:  # a contact of another process says nothing of this one
-                holding = replace(holding, last_contact=min(holding.last_contact, report.seen_at))
-            return self._behind(holding, report, step)
-        evidence.unchecked += any(each.unchecked for each in reports)
-        if unseen:
+            return self._most_urgent(holding, awaited, has_several_processes=len(running) > 1)
+        self._count_as_moved(running, has_silent=bool(silent))
+        return self._failure(holding, running)
+
+    def _silent_and_behind(self, holding: Holding, running: Sequence[Reported]) -> list[Reported]:
+        """Return the reports that lack the goal and no longer count, although their process never said that it ends."""
+        counted = {each.reporter for each in running}
+        silent = (each for each in holding.reports if each.reporter not in counted and not each.is_last)
+        return [each for each in silent if self._goal.lacking(each)]
+
+    def _note_takeover(self, holding: Holding, running: Sequence[Reported], silent: Sequence[Reported]) -> None:
+        """Name a holder whose silent agent is taken to have a successor.
+
+        That is an assumption, so the operator must see it: programs outlast their agent, and may keep the old roots.
+        """
+        abandoned = {each.place for each in silent if not each.is_transient}
+        if not abandoned:
+            return
+        title = f"{holding.service} on {holding.name}"
+        self.evidence.taken_over.append(title)
+        if abandoned - self._attended_places(holding, running):
+            self.evidence.unattended.append(title)
+
+    def _attended_places(self, holding: Holding, running: Sequence[Reported]) -> set[str]:
+        """Return the places with a process that runs, or that has confirmed the goal and has been quiet since."""
+        counted = {each.reporter for each in running}
+        return {each.place for each in holding.reports if each.reporter in counted or not self._goal.lacking(each)}
+
+    def _has_only_past_roots(self, report: Reported) -> bool:
+        """Return whether earlier withdrawals have taken every root that a process trusts."""
+        return bool(report.roots) and self._past.issuperset(report.roots)
+
+    def _awaited(self, running: Sequence[Reported]) -> list[_Lagging]:
+        """Return the reports that the change must wait for."""
+        found = list[_Lagging]()
+        for report in running:
+            step = self._goal.lacking(report)
+            if step is not None and not self._is_excused(report, step):
+                found.append((report, step))
+        return found
+
+    def _most_urgent(self, holding: Holding, awaited: Sequence[_Lagging], *, has_several_processes: bool) -> Finding:
+        """Return the finding of one awaited process. A failure comes first, because it needs an operator."""
+        report, step = max(awaited, key=lambda each: each[0].obstacle_at(self._timing.now) in FAILURES)
+        if has_several_processes:  # a contact of another process does not show that this process is alive
+            holding = replace(holding, last_contact=min(holding.last_contact, report.seen_at))
+        return self._behind(holding, report, step)
+
+    def _count_as_moved(self, running: Sequence[Reported], *, has_silent: bool) -> None:
+        """Count a holder that nothing waits for. The weakest evidence among its processes decides how it counts."""
+        evidence = self.evidence
+        evidence.unchecked += any(each.unchecked for each in running)
+        if has_silent:
             evidence.unable += 1
-        elif all(each.confirmed and not each.is_last for each in reports):
+        elif all(each.confirmed and not each.is_last for each in running):
             evidence.confirmed += 1
         else:
             evidence.written += 1
-        failure = next((each.obstacle for each in reports if each.obstacle_at(now) in FAILURES), "")
-        return self._finding(holding, failure, is_behind=False) if failure else None
+
+    def _failure(self, holding: Holding, running: Sequence[Reported]) -> Finding | None:
+        """Return the present failure of a holder that is not behind, if it reports any."""
+        for report in running:
+            if report.obstacle_at(self._timing.now) in FAILURES:
+                return self._finding(holding, report.obstacle, is_behind=False)
+        return None
 
     def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""

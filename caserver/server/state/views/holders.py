@@ -285,34 +285,62 @@ class _Count:
             census.unlisted |= dict.fromkeys(roots, why)
 
     def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
-        """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without one is no holder."""
-        having = {(service, account_of(holder)) for service, holder in self._latest} if is_exact else ()
-        lost = [
-            report
-            for (key, reporter), leaf in self._announced.items()
-            for report in [LostReport.of(leaf, reporter)]
-            if not (leaf.index < self._unannounced[key] and report.yields_to_order(self._now))
-        ]
-        census, processes = self._census, set[tuple[str, ...]]()
-        for done, each in enumerate(sorted([*reports, *lost], key=attrgetter("at"), reverse=True), 1):
-            holder = self._merged(each.holder)[0]
-            account = account_of(holder)
-            # A process whose address has changed has left a report under its former name.
-            is_replaced = (process := _process(each.service, holder, each.reporter)) in processes
-            order = self._announced.get(((each.service, holder), each.reporter))
-            if not (each.is_void and order and order.at > each.seen_at):  # otherwise the name is in use again
+        """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without a leaf is no holder.
+
+        A process whose address has changed has also reported under its former name. Only its latest report counts;
+        otherwise the former name would stay behind.
+        """
+        with_leaves = self._accounts_with_leaves() if is_exact else None
+        latest_first = sorted([*reports, *self._stand_ins()], key=attrgetter("at"), reverse=True)
+        processes = set[tuple[str, ...]]()  # whose latest report has been read
+        for done, report in enumerate(latest_first, 1):
+            holder = self._merged(report.holder)[0]
+            process = _process(report.service, holder, report.reporter)
+            is_latest = process not in processes
+            if not self._is_name_used_again(report, holder):
                 processes.add(process)
-            is_over = (
-                each.is_void or each.not_after <= self._now or (is_exact and (each.service, account) not in having)
-            )
-            if not is_over and (not is_replaced or (each.obstacle_at(self._now) and holder != account)):
-                ordered_at = self._first_orders.get(((each.service, holder), each.reporter), inf)
-                self._reports[each.service, holder].append(
-                    replace(each, since=ordered_at) if ordered_at < each.since else each
-                )
+            is_current = is_latest or self._fails_at_own_address(report, holder)
+            if is_current and self._has_live_leaf(report, holder, with_leaves):
+                self._reports[report.service, holder].append(self._since_first_order(report, holder))
             if done % _AT_ONCE == 0:
                 yield
-        # A transient process reports again if it still runs. Nothing else tells whether it does.
+        self._note_transients()
+
+    def _accounts_with_leaves(self) -> set[tuple[str, str]]:
+        """Return service and account of each holder with a receipt."""
+        return {(service, account_of(holder)) for service, holder in self._latest}
+
+    def _stand_ins(self) -> Iterator[LostReport]:
+        """Yield a report for each agent that only the ledger knows, so that a restart of all servers hides no stopped agent."""
+        for (key, reporter), leaf in self._announced.items():
+            report = LostReport.of(leaf, reporter)
+            has_later_order = leaf.index < self._unannounced[key]  # by a client that does not report
+            if not (has_later_order and report.yields_to_order(self._now)):
+                yield report
+
+    def _is_name_used_again(self, report: Reported, holder: str) -> bool:
+        """Return whether a report ends a name under which a later leaf was ordered. It must not hide that order."""
+        order = self._announced.get(((report.service, holder), report.reporter))
+        return report.is_void and order is not None and order.at > report.seen_at
+
+    def _fails_at_own_address(self, report: Reported, holder: str) -> bool:
+        """Return whether a holder with an address or a name reports a present obstacle. No later report hides that."""
+        return bool(report.obstacle_at(self._now)) and holder != account_of(holder)
+
+    def _has_live_leaf(self, report: Reported, holder: str, with_leaves: Collection[tuple[str, str]] | None) -> bool:
+        """Return whether the sender of a report still holds a leaf. ``with_leaves`` is None unless all leaves are known."""
+        if report.is_void or report.not_after <= self._now:
+            return False
+        return with_leaves is None or (report.service, account_of(holder)) in with_leaves
+
+    def _since_first_order(self, report: Reported, holder: str) -> Reported:
+        """Date a reporter back to its first order, so that it does not pass for the successor of an agent that ran beside it."""
+        ordered_at = self._first_orders.get(((report.service, holder), report.reporter), inf)
+        return replace(report, since=ordered_at) if ordered_at < report.since else report
+
+    def _note_transients(self) -> None:
+        """Note the transient processes that only the ledger knows. Only their next report tells whether they still run."""
+        census = self._census
         census.has_gaps |= any(key not in self._reports and key not in self._latest for key in self._transient)
         census.has_transients = bool(self._transient)
 

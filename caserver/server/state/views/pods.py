@@ -105,35 +105,49 @@ def refresh_at(not_before: int, not_after: int, wanted: int) -> int:
 
 
 def latest_leaves(leaves: Sequence[PodReceipt], now: float) -> list[PodReceipt]:
-    """Return the receipts of one pod that no later one has replaced.
+    """Return the receipts of the leaves that one pod may still use.
 
-    A leaf replaces the former one when it was delivered, and the kubelet has had the time to write it. A released one is the
-    end of the pod. Of further leaves with the same roots, such as undelivered ones, the longest-lived stands for all.
+    A leaf counts until the kubelet has written its successor. Otherwise a leaf that never reached the pod would hide the
+    old root from a plan. A released leaf means that the pod has ended, so no earlier leaf counts.
+
+    A caller in a loop must not lengthen the result. So only the latest delivered leaves are all kept. The other leaves are
+    grouped by their roots, and each group keeps the leaf that expires last: it shows for how long the pod may need these roots.
     """
-    found, written, further = list[PodReceipt](), list[int](), dict[tuple[str, str], PodReceipt]()
-    for each in sorted(leaves, key=attrgetter("index"), reverse=True):
-        if not each.is_held:
-            found.append(each)
+    kept = list[PodReceipt]()
+    last_to_expire = dict[tuple[str, str], PodReceipt]()  # of the other leaves, by root and anchor
+    written = list[int]()  # expiry of each later leaf that the kubelet has had the time to write
+    for leaf in sorted(leaves, key=attrgetter("index"), reverse=True):
+        if not leaf.is_held:
+            kept.append(leaf)
             break
-        # A request does not name its projection, so a short leaf must not count as the successor of a long one.
-        is_outlived = each.renewed_by <= now and each.not_after <= max(written, default=0)
-        if len(written) >= each.pod.leaves and (each.pod.leaves == 1 or is_outlived):
+        if _is_replaced(leaf, written, now):
             continue
-        if each.delivered_at and each.delivered_at + PROJECTION <= now:
-            written.append(each.not_after)
-        if each.delivered_at and len(found) < _KEPT * each.pod.leaves:
-            found.append(each)
-        elif each.not_after > further.setdefault(roots := (each.root_id, each.anchor), each).not_after:
-            further[roots] = each
-    return [*found, *further.values()]
+        if leaf.delivered_at and leaf.delivered_at + PROJECTION <= now:
+            written.append(leaf.not_after)
+        roots = leaf.root_id, leaf.anchor
+        if leaf.delivered_at and len(kept) < _KEPT * leaf.pod.leaves:
+            kept.append(leaf)
+        elif roots not in last_to_expire or leaf.not_after > last_to_expire[roots].not_after:
+            last_to_expire[roots] = leaf
+    return [*kept, *last_to_expire.values()]
+
+
+def _is_replaced(leaf: PodReceipt, written: Sequence[int], now: float) -> bool:
+    """Return whether a leaf has a successor among the later leaves, which expire at the times in ``written``."""
+    if len(written) < leaf.pod.leaves:
+        return False
+    if leaf.pod.leaves == 1:
+        return True
+    # A request does not name its projection, so a short leaf must not count as the successor of a long leaf.
+    return leaf.renewed_by <= now and leaf.not_after <= max(written, default=0)
 
 
 class PodWait(Struct, frozen=True):
     """Pods whose present leaves must be replaced."""
 
     pods: int = 0
-    seconds: int = 0  # until the last one has a new leaf by itself, except the following ones
-    overdue: int = 0  # pods that should have one by now
+    seconds: int = 0  # until all pods have new leaves without a restart; overdue and unserved pods do not count
+    overdue: int = 0  # pods that should have a new leaf by now
     unserved: int = 0  # pods without a signer; a revoked thief may have made them up
     restarts: tuple[str, ...] = ()  # commands that replace the pods
     unnamed: int = 0  # workloads that the commands leave out

@@ -31,24 +31,41 @@ SPARE = 0.0  # ``Receipt.first_at`` of a cached leaf that a rotation does not re
 def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int, servers: int, now: int) -> int:
     """Return how many leaves a rotation replaces. ``tallied`` live leaves are known to have had a receipt.
 
-    Receipts are lost when all servers stop. For leaves without one, the hosts and tokens in the state give an estimate.
+    Receipts are lost when all servers stop. For leaves without a receipt, the hosts and tokens in the state give an estimate.
     """
-    held, cached, seen = set[tuple[str, str]](), Counter[str](), 0
+    receipts = [*receipts]
+    # Pods renew at their own times.
+    replaced = [each for each in receipts if each.not_after > now and not isinstance(each, PodReceipt)]
+    known = _of_holders(_held_leaves(state, replaced)) + _of_caches(replaced, servers)
+    seen = sum(
+        not (each.holder and each.cache) for each in receipts
+    )  # a cached leaf also has a receipt without a holder
+    return _with_unknown(state, known, with_receipts=max(seen, tallied), servers=servers)
+
+
+def _held_leaves(state: CAState, receipts: Iterable[Receipt]) -> Counter[str]:
+    """Count the services of each holder that orders its own leaves. A deleted caller must not lengthen the window."""
     listed, deleted_tokens = {root.id for root in state.roots}, set(removals_of(state).tokens or ())
+    held = set[tuple[str, str]]()
     for each in receipts:
-        seen += not (each.holder and each.cache)  # a cached leaf has a receipt without a holder, too
-        if each.not_after <= now or isinstance(each, PodReceipt):  # pods renew at their own times
+        key = each.holder, each.service
+        if each.cache or not each.is_held or key in held:
             continue
-        if each.is_held and not each.cache:
-            key = each.holder, each.service
-            if key not in held and each.root_id in listed and not is_deleted(state, each, deleted_tokens):
-                held.add(key)
-        elif each.cache and not each.holder and each.first_at != SPARE:
-            cached[each.service] += 1
-    # A server that was killed leaves the receipts of its cache behind.
-    known = _of_holders(Counter(holder for holder, _ in held)) + sum(min(count, servers) for count in cached.values())
+        if each.root_id in listed and not is_deleted(state, each, deleted_tokens):
+            held.add(key)
+    return Counter(holder for holder, _ in held)
+
+
+def _of_caches(receipts: Iterable[Receipt], servers: int) -> int:
+    """Count the cached leaves, at most one per service and server: the receipts of a killed server's cache remain."""
+    cached = Counter(each.service for each in receipts if each.cache and not each.holder and each.first_at != SPARE)
+    return sum(min(count, servers) for count in cached.values())
+
+
+def _with_unknown(state: CAState, known: int, *, with_receipts: int, servers: int) -> int:
+    """Add an estimate to the ``known`` leaves, if the state counts more live leaves than those ``with_receipts``."""
     live = [root.live_leaves for root in state.roots]
-    unknown = sum(live) - max(seen, tallied)
+    unknown = sum(live) - with_receipts
     if unknown <= 0:
         return known
     everywhere = known if state.level >= SHARED_FROM else known * servers
