@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
@@ -26,25 +27,48 @@ _KINDS: dict[type, str] = {  # as in the configuration of OpenSSL
 
 
 def permits_name(limits: x509.NameConstraints, name: x509.GeneralName) -> bool:
-    """Return whether a certificate with this alternative name verifies below a CA with these name constraints."""
+    """Return whether a certificate with this alternative name verifies below a CA with these name constraints.
+
+    Both Go and OpenSSL must accept it. Otherwise the CA would issue leaves that some proxies reject.
+    """
     if not is_readable(limits):
         return False
-    permitted, excluded = limits.permitted_subtrees or [], limits.excluded_subtrees or []
-    within, outside = ([each.value for each in given if type(each) is type(name)] for given in (permitted, excluded))
+    permitted, excluded = _values_for(name, limits.permitted_subtrees), _values_for(name, limits.excluded_subtrees)
     if isinstance(name, x509.IPAddress):
-        return not any(name.value in each for each in outside) and (not within or any(name.value in n for n in within))
+        return _passes(lambda network: name.value in network, permitted, excluded)
     if isinstance(name, x509.DirectoryName):
-        return not any(_begins(name.value, each) for each in outside) and (
-            not within or any(_begins(name.value, each) for each in within)
-        )
-    host, is_dns = _host(name), isinstance(name, x509.DNSName)
-    if host is None:
-        return not isinstance(name.value, str)  # Go refuses these below any constraints
-    # For a URI or a mail address, OpenSSL reads a constraint without a leading dot as one host. Go includes its subdomains.
-    if any(_covers(each.rpartition("@")[2], host, subdomains=True) for each in outside):
+        return _passes(lambda start: _begins(name.value, start), permitted, excluded)
+    return _permits_host(name, permitted, excluded)
+
+
+def _values_for(name: x509.GeneralName, constraints: Iterable[x509.GeneralName] | None) -> list[Any]:
+    """Return the values of the constraints that apply to a name: those of its own type."""
+    return [each.value for each in constraints or () if type(each) is type(name)]
+
+
+def _passes(matches: Callable[[Any], bool], permitted: Sequence[Any], excluded: Sequence[Any]) -> bool:
+    """Apply the rule of RFC 5280: no excluded subtree matches, and a permitted subtree does, if there is any."""
+    if any(map(matches, excluded)):
         return False
-    is_listed = isinstance(name, x509.RFC822Name) and name.value in within
-    return not within or is_listed or any(_covers(each, host, subdomains=is_dns) for each in within)
+    return not permitted or any(map(matches, permitted))
+
+
+def _permits_host(name: x509.GeneralName, permitted: Sequence[str], excluded: Sequence[str]) -> bool:
+    """Judge a DNS name, mail address or URI by its host. Names of further types always pass.
+
+    For a URI or a mail address, OpenSSL reads a constraint without a leading dot as one host, and Go includes its subdomains.
+    So such a constraint excludes the subdomains, but does not permit them.
+    """
+    host = _host(name)
+    if host is None:
+        return not isinstance(name.value, str)  # below any constraints, Go refuses a name without a valid host
+    if any(_covers(each.rpartition("@")[2], host, subdomains=True) for each in excluded):
+        return False
+    if not permitted:
+        return True
+    if isinstance(name, x509.RFC822Name) and name.value in permitted:  # the constraint names this mailbox
+        return True
+    return any(_covers(each, host, subdomains=isinstance(name, x509.DNSName)) for each in permitted)
 
 
 def permits_domain(limits: x509.NameConstraints, domain: str) -> bool:

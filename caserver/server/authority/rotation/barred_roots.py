@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 from cryptography import x509
 
@@ -92,28 +92,77 @@ def _bundle_faults(state: CAState, barred: tuple[BarredRoot, ...], now: int) -> 
 def _faults(
     state: CAState, barred: Sequence[BarredRoot], pem: str | None, key: bytes | None, chain: Sequence[str], now: int
 ) -> Iterator[str]:
-    """Yield each way in which trust in one root means trust in a barred one."""
+    """Yield each way in which trust in one root, with ``chain`` below it, means trust in a barred root.
+
+    Any of them would let proxies accept the leaves of a thief again.
+    """
     if key is None:  # it will be generated
         return
-    root_id, keys, given = pem and describe(pem).id, {key, *map(key_of, chain)}, given_roots(state)
-    if root_id in (removals_of(state).old_roots or ()):
-        yield f"the root {root_id} was withdrawn"
-    for root in (root for spent, root in spent_keys(state).items() if spent in keys):
-        yield f"a key that was used below the root {root.id} before its withdrawal stays barred"
-    former = (one for root in given.values() if key_of(root.pem) == key for one in root.below)
-    crossed, at = [*known_intermediates(state), *chain, *former], datetime.fromtimestamp(now, UTC)
-    name = load_certificate(pem).subject if pem else None
-    for each in barred:
-        below, pool = given[each.id].below if each.id in given else each.below, [*each.intermediates, *crossed]
-        if each.distrusted and any(key_of(one) in keys for one in (each.pem, *below)):
-            yield f"the root {each.id} is distrusted because {'a key below it' if each.below else 'its key'} is compromised"
-        elif key_of(each.pem) == key:
-            # An operator may withdraw one certificate of a key and keep another one.
-            if each.id == root_id or all(key_of(root.pem) != key for root in state.roots):
-                yield f"the root {each.id} was withdrawn"
-        elif pem and any(_issuer(one) == name for one in pool) and will_accept(pem, each.pem, pool, at):
-            kind = "distrusted" if each.distrusted else "withdrawn"
-            yield f"the root {root_id} has cross-signed the {kind} root {each.id}, so proxies would accept its leaves"
+    candidate = _Candidate(state, pem, key, chain, now)
+    yield from candidate.past_faults()
+    yield from filter(None, map(candidate.fault_with, barred))
+
+
+class _Candidate:
+    """A root that proxies would trust. ``pem`` is None if only its key exists yet."""
+
+    def __init__(self, state: CAState, pem: str | None, key: bytes, chain: Sequence[str], now: int) -> None:
+        self._state, self._pem, self._key, self._chain, self._now = state, pem, key, chain, now
+        self._id = pem and describe(pem).id
+        self._keys = {key, *map(key_of, chain)}
+        self._given = given_roots(state)
+
+    def past_faults(self) -> Iterator[str]:
+        """Yield the faults that remain after a root has left the list of barred roots."""
+        # That list has a limit. Beyond it, the state remembers only the ID of a withdrawn root.
+        if self._id in (removals_of(self._state).old_roots or ()):
+            yield f"the root {self._id} was withdrawn"
+        # A root may return, but the keys that the cluster held below it may be stolen.
+        for spent, root in spent_keys(self._state).items():
+            if spent in self._keys:
+                yield f"a key that was used below the root {root.id} before its withdrawal stays barred"
+
+    def fault_with(self, barred: BarredRoot) -> str | None:
+        """Return why this root would bring one barred root back."""
+        if barred.distrusted and self._shares_key_with(barred):
+            stolen = "a key below it" if barred.below else "its key"
+            return f"the root {barred.id} is distrusted because {stolen} is compromised"
+        if key_of(barred.pem) == self._key:
+            return None if self._is_kept_twin_of(barred) else f"the root {barred.id} was withdrawn"
+        if self._accepts_leaves_of(barred):
+            kind = "distrusted" if barred.distrusted else "withdrawn"
+            return (
+                f"the root {self._id} has cross-signed the {kind} root {barred.id}, so proxies would accept its leaves"
+            )
+        return None
+
+    def _shares_key_with(self, barred: BarredRoot) -> bool:
+        """Compare keys, and those of both chains: a new certificate does not make a stolen key safe."""
+        below = self._given[barred.id].below if barred.id in self._given else barred.below
+        return any(key_of(pem) in self._keys for pem in (barred.pem, *below))
+
+    def _is_kept_twin_of(self, barred: BarredRoot) -> bool:
+        """An operator may withdraw one certificate of a key, and keep another certificate of it in the trust bundle."""
+        return barred.id != self._id and any(key_of(root.pem) == self._key for root in self._state.roots)
+
+    def _accepts_leaves_of(self, barred: BarredRoot) -> bool:
+        """Search for a path from the barred root to this root. A thief can present any certificate that was ever published."""
+        if not self._pem:
+            return False
+        pool = [*barred.intermediates, *self._links]
+        if not any(_issuer(pem) == self._subject for pem in pool):
+            return False
+        return will_accept(self._pem, barred.pem, pool, datetime.fromtimestamp(self._now, UTC))
+
+    @cached_property
+    def _links(self) -> list[str]:
+        """The certificates that may lead to this root, also those of former chains below its key."""
+        former = (pem for root in self._given.values() if key_of(root.pem) == self._key for pem in root.below)
+        return [*known_intermediates(self._state), *self._chain, *former]
+
+    @cached_property
+    def _subject(self) -> x509.Name | None:
+        return load_certificate(self._pem).subject if self._pem else None
 
 
 @lru_cache(maxsize=8192)

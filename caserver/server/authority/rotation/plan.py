@@ -60,6 +60,21 @@ class PlannedChange(Struct, frozen=True):
     expect_epoch: int
 
 
+class _Decision(Struct, frozen=True):
+    """A change that has passed all checks, with the facts from which its plan is written."""
+
+    state: CAState
+    stored: CAConfiguration
+    intent: Intent
+    inspection: Inspection
+    new: Lineage
+    effect: Effect
+    has_new_chain: bool  # another root, or other given certificates below the same root
+    way: Bridge
+    rotation: RootChange | None
+    now: int
+
+
 def plan_change(
     state: CAState,
     intent: Intent,
@@ -72,66 +87,115 @@ def plan_change(
 ) -> PlannedChange:
     """Plan the change from the configuration ``stored`` to ``intent``, for which the provider found ``inspection``.
 
-    ``leaves`` is how many a rotation replaces, apart from those of ``pods``.
-    InvalidConfig if the root in force does not allow the change.
+    ``leaves`` is how many leaves a rotation replaces, apart from those of ``pods``.
+    InvalidConfig if the root in force does not allow the change. Every new chain is compared with the barred roots, also that
+    of a renewal, so no configuration makes a compromised key trusted again.
     """
     active, wanted = state.active_root, intent.configuration
     new = inspection.lineage(wanted)
-    way: Bridge = SameRoot()
-    effect, reason = _effect(active, wanted, stored, inspection)
-    if _ORDER.index(effect) <= _ORDER.index(intent.at_least) and intent.at_least is not Effect.NOTHING:
-        effect, reason = intent.at_least, intent.reason
+    effect, reason = _effect_of_intent(active, intent, stored, inspection)
     _check(active, wanted, stored, inspection, effect)
-    # A cluster from a snapshot of Consul has roots, but no key at its provider before its first change.
-    if active is None and state.roots and state.change is None and not state.cleanups:
+    if _is_before_first_change(state):
         require_own_path(inspection)
-    is_new = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
-    if is_new:
-        key = inspection.public_key
-        if intent.may_readmit and effect is Effect.ROTATE:
-            intent = replace(intent, readmits=returning_roots(state, inspection.root_pem, inspection.chain, now))
-        require_not_barred(state, inspection.root_pem, now, key=key, chain=inspection.chain, readmits=intent.readmits)
+    has_new_chain = effect is Effect.ROTATE or (effect is Effect.RENEW and _has_other_chain(active, inspection))
+    way: Bridge = SameRoot()
+    if has_new_chain:
+        intent = _checked_against_barred_roots(state, intent, inspection, effect, now)
         way = bridge(state, new, wanted, now, distrusts=intent.distrusts, force=intent.force)
     _require_usable(state, intent, inspection, now)
-    index = state.configuration_index
     rotation = None
     if effect is Effect.ROTATE:
         rotation = with_pods(expected_root_change(state, wanted, inspection, way, now, leaves), pods)
-    changed, distrusted = changes(stored, wanted), state.root(intent.distrusts)
-    next_rotation = rotation_at(with_effective(state, wanted), now) if effect is Effect.STORE else None
-    window = max(int(reissue_time(leaves, wanted.effective.csr_max_per_second)), pods.seconds)
-    reissues = is_new or stored.effective.naming != wanted.effective.naming
-    plan = Plan(
-        effect=effect,
-        modify_index=index,
-        reason=reason,
-        warnings=(
-            *(return_warnings(state, inspection.root_pem or "", inspection.chain) if intent.readmits else ()),
-            *inspection.warnings,
-            *(_leaving_warnings(active, stored, new) if rotation else ()),
-            *(_custody_warnings(state, stored, new) if is_new else ()),
-            *way.warnings,
-            *((*_chain_warnings(state, new, way, now), *limit_warnings(new)) if is_new else ()),
-            *(_java_warnings(new, rotation) if is_new else ()),
-            *(_lifetime_warnings(state, wanted, stored, now) if rotation is None or rotation.cross_signed else ()),
-            *name_warnings(state, stored.effective, wanted.effective, now),
-            *template_warnings(state, {*wanted.effective.leaf_domains} - {*stored.effective.leaf_domains}, now),
-            *distrust_warnings(state, distrusted),
-            *(rotation_warnings(state, is_cross_signed=way.is_promised) if rotation else ()),
-            *_return_warnings(state.root(intent.returns_to), wanted, now),
-        ),
-        steps=steps(effect, state, wanted, way, rotation, window=window, distrusted=distrusted),
-        effects=(
-            *effects(changed, wanted, next_rotation, now, window=window),
-            *(_RESTARTS if rotation and active else ()),
-            *(chain_effect(new) if is_new else ()),
-            *(pods.lines() if reissues else ()),
-        ),
-        changes=changed,
-        permissions=inspection.needs,
-        rotation=rotation,
-    )
+    decision = _Decision(state, stored, intent, inspection, new, effect, has_new_chain, way, rotation, now)
+    plan, index = _written_plan(decision, reason, leaves, pods), state.configuration_index
     return PlannedChange(plan=plan, intent=intent, way=way, expect_index=index, expect_epoch=state.ca_epoch)
+
+
+def _effect_of_intent(
+    active: CARoot | None, intent: Intent, stored: CAConfiguration, inspection: Inspection
+) -> tuple[Effect, str]:
+    """Return effect and reason: those of the request, unless the new configuration needs a larger effect."""
+    effect, reason = _effect(active, intent.configuration, stored, inspection)
+    if intent.at_least is not Effect.NOTHING and _ORDER.index(intent.at_least) >= _ORDER.index(effect):
+        return intent.at_least, intent.reason
+    return effect, reason
+
+
+def _is_before_first_change(state: CAState) -> bool:
+    """Return whether a cluster from a snapshot of Consul has roots, but cannot have a key at its provider yet."""
+    return state.active_root is None and bool(state.roots) and state.change is None and not state.cleanups
+
+
+def _checked_against_barred_roots(
+    state: CAState, intent: Intent, inspection: Inspection, effect: Effect, now: int
+) -> Intent:
+    """Return the intent with the withdrawn roots that return; InvalidConfig if the new chain would bring back any other.
+
+    A root returns only in a rotation, and only on request: the cluster cannot check that the key of the root is safe.
+    """
+    root_pem, chain = inspection.root_pem, inspection.chain
+    if intent.may_readmit and effect is Effect.ROTATE:
+        intent = replace(intent, readmits=returning_roots(state, root_pem, chain, now))
+    require_not_barred(state, root_pem, now, key=inspection.public_key, chain=chain, readmits=intent.readmits)
+    return intent
+
+
+def _written_plan(decision: _Decision, reason: str, leaves: int, pods: PodWait) -> Plan:
+    """Return the plan that the operator sees."""
+    state, wanted, now = decision.state, decision.intent.configuration, decision.now
+    changed, distrusted = changes(decision.stored, wanted), state.root(decision.intent.distrusts)
+    next_rotation = rotation_at(with_effective(state, wanted), now) if decision.effect is Effect.STORE else None
+    window = max(int(reissue_time(leaves, wanted.effective.csr_max_per_second)), pods.seconds)
+    return Plan(
+        effect=decision.effect,
+        modify_index=state.configuration_index,
+        reason=reason,
+        warnings=tuple(_warnings(decision)),
+        steps=steps(
+            decision.effect, state, wanted, decision.way, decision.rotation, window=window, distrusted=distrusted
+        ),
+        effects=(*effects(changed, wanted, next_rotation, now, window=window), *_effects_on_holders(decision, pods)),
+        changes=changed,
+        permissions=decision.inspection.needs,
+        rotation=decision.rotation,
+    )
+
+
+def _warnings(decision: _Decision) -> Iterator[str]:
+    """Yield the warnings of a plan, in the order in which it shows them."""
+    state, stored, intent, inspection = decision.state, decision.stored, decision.intent, decision.inspection
+    wanted, new, way, rotation, now = intent.configuration, decision.new, decision.way, decision.rotation, decision.now
+    if intent.readmits:
+        yield from return_warnings(state, inspection.root_pem or "", inspection.chain)
+    yield from inspection.warnings
+    if rotation:
+        yield from _leaving_warnings(state.active_root, stored, new)
+    if decision.has_new_chain:
+        yield from _custody_warnings(state, stored, new)
+    yield from way.warnings
+    if decision.has_new_chain:
+        yield from _chain_warnings(state, new, way, now)
+        yield from limit_warnings(new)
+        yield from _java_warnings(new, rotation)
+    if rotation is None or rotation.cross_signed:
+        yield from _lifetime_warnings(state, wanted, stored, now)
+    yield from name_warnings(state, stored.effective, wanted.effective, now)
+    yield from template_warnings(state, {*wanted.effective.leaf_domains} - {*stored.effective.leaf_domains}, now)
+    yield from distrust_warnings(state, state.root(intent.distrusts))
+    if rotation:
+        yield from rotation_warnings(state, is_cross_signed=way.is_promised)
+    yield from _return_warnings(state.root(intent.returns_to), wanted, now)
+
+
+def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[str]:
+    """Yield the lines that say which programs and pods need attention after the change."""
+    if decision.rotation and decision.state.active_root:
+        yield from _RESTARTS
+    if decision.has_new_chain:
+        yield from chain_effect(decision.new)
+    has_new_names = decision.stored.effective.naming != decision.intent.configuration.effective.naming
+    if decision.has_new_chain or has_new_names:
+        yield from pods.lines()
 
 
 def _java_warnings(new: Lineage, rotation: RootChange | None) -> tuple[str, ...]:

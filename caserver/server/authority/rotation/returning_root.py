@@ -29,23 +29,49 @@ class Terms(Struct, frozen=True):
 
 
 def terms_of(state: CAState, root_pem: str, chain: Sequence[str] = ()) -> Terms:
-    """Return when a root may return with ``chain``. Chains below other roots count if they share a CA with it."""
-    key, given = key_of(root_pem), given_roots(state).values()
-    twins = [each for each in given if key_of(each.pem) == key]
-    keys = {key, *map(key_of, chain), *(key_of(pem) for each in twins for pem in each.below)}
-    related = [each for each in given if any(key_of(pem) in keys for pem in (each.pem, *each.below))]
-    held = {key_of(pem) for each in related for pem in held_below(each)}
-    held |= {key_of(each.pem) for each in related if each.had_key}
-    held |= {key_of(each.pem) for each in barred_roots(state).values() if not each.below}
+    """Return when a root may return with ``chain``.
+
+    A thief may have any key that the cluster has held. So the root waits until every certificate for such a key has expired.
+    """
+    key = key_of(root_pem)
+    twins = [each for each in given_roots(state).values() if key_of(each.pem) == key]
+    related = _related_roots(state, {key, *map(key_of, chain)}, twins)
+    held = _held_keys(state, related)
     ends = (describe(pem).not_after for each in related for pem in each.below if key_of(pem) in held)
-    never = ""
-    if key in held:
-        never = "this cluster or its provider has held the key of the root itself"
-    elif any(_may_have_been_own(state, each) for each in twins):
-        never = "the root names this trust domain, so the cluster may have held its key before cluster level 3"
-    elif any(each.is_cut for each in related):
-        never = f"before level 3, the cluster remembered only {BELOW_MAX} of the certificates below it"
+    never = _why_never(state, twins, related, is_key_held=key in held)
     return Terms(tuple(each.id for each in twins), max(ends, default=0), never)
+
+
+def _related_roots(state: CAState, new_keys: set[bytes], twins: Sequence[GivenRoot]) -> list[GivenRoot]:
+    """Return the roots whose chains share a CA with the new chain, or with a former chain below the returning key.
+
+    An intermediate from the time below another root also verifies below this root, if both have signed its issuing CA.
+    """
+    keys = new_keys.union(key_of(pem) for each in twins for pem in each.below)
+    given = given_roots(state).values()
+    return [each for each in given if any(key_of(pem) in keys for pem in (each.pem, *each.below))]
+
+
+def _held_keys(state: CAState, related: Sequence[GivenRoot]) -> set[bytes]:
+    """Return the keys that the cluster or its provider has held: of intermediates, and of roots."""
+    held = set[bytes]()
+    for root in related:
+        held.update(map(key_of, held_below(root)))
+        if root.had_key:
+            held.add(key_of(root.pem))
+    # A barred root without a given chain has signed here itself.
+    return held.union(key_of(each.pem) for each in barred_roots(state).values() if not each.below)
+
+
+def _why_never(state: CAState, twins: Sequence[GivenRoot], related: Sequence[GivenRoot], *, is_key_held: bool) -> str:
+    """Return why no wait makes a root safe: its own key may be stolen, or the record is incomplete. Otherwise nothing."""
+    if is_key_held:
+        return "this cluster or its provider has held the key of the root itself"
+    if any(_may_have_been_own(state, each) for each in twins):
+        return "the root names this trust domain, so the cluster may have held its key before cluster level 3"
+    if any(each.is_cut for each in related):
+        return f"before level 3, the cluster remembered only {BELOW_MAX} of the certificates below it"
+    return ""
 
 
 def _may_have_been_own(state: CAState, root: GivenRoot) -> bool:
