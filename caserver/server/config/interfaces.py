@@ -12,7 +12,7 @@ import re
 import shlex
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import reduce
 from pathlib import Path
 
@@ -38,6 +38,14 @@ class Interface(Struct, frozen=True):
         return self.address.is_private and not (self.address.is_loopback or self.address.is_link_local)
 
 
+_SOURCES: dict[str, Callable[[Interface], bool]] = {
+    "GetAllInterfaces": lambda _: True,
+    "GetDefaultInterfaces": lambda each: each.default,
+    "GetPrivateInterfaces": lambda each: each.default and each.private,
+    "GetPublicInterfaces": lambda each: each.default and each.address.is_global,
+}
+
+
 def expand(text: str, interfaces: Sequence[Interface]) -> str:
     """Return ``text`` with an address in place of each template; ValueError if a template is unknown or has no address."""
     return _TEMPLATE.sub(lambda found: _address(found[1], interfaces), text)
@@ -54,30 +62,42 @@ def _address(template: str, interfaces: Sequence[Interface]) -> str:
 
 
 def _evaluated(steps: list[list[str]], interfaces: Sequence[Interface]) -> str:
-    default = [each for each in interfaces if each.default]
-    sources = {
-        "GetAllInterfaces": list(interfaces),
-        "GetDefaultInterfaces": default,
-        "GetPrivateInterfaces": [each for each in default if each.private],
-        "GetPublicInterfaces": [each for each in default if each.address.is_global],
-    }
+    """Return the addresses that the steps of one template select; empty if there is none."""
     match steps:
-        case [["GetInterfaceIP" | "GetInterfaceIPs" as function, name]]:
-            found = [each for each in interfaces if each.name == name]
-        case [["GetPrivateIP" | "GetPublicIP" as function]]:
-            found = sources[function.replace("IP", "Interfaces")]
-        case [["GetPrivateIPs" as function]]:
-            found = [each for each in interfaces if each.private]
-        case [["GetPublicIPs" as function]]:
-            found = [each for each in interfaces if each.address.is_global]
-        case [[function], *filters, ["attr", "address"]] if function in sources:
-            found = reduce(_filtered, filters, sources[function])
-        case [[function], *filters, ["join", "address", separator]] if function in sources:
-            return separator.join(str(each.address) for each in reduce(_filtered, filters, sources[function]))
-        case _:
-            raise ValueError(_SUPPORTED)
-    found.sort(key=lambda each: each.address.version)  # IPv4 first, as in Consul
-    return " ".join(str(each.address) for each in (found if function.endswith("IPs") else found[:1]))
+        case [[function, *arguments]]:
+            found = _selected(function, arguments, interfaces)
+            return _addresses(found, only_first=not function.endswith("IPs"))
+        case [[source], *filters, ["attr", "address"]]:
+            return _addresses(reduce(_filtered, filters, _source(source, interfaces)), only_first=True)
+        case [[source], *filters, ["join", "address", separator]]:
+            return separator.join(str(each.address) for each in reduce(_filtered, filters, _source(source, interfaces)))
+    raise ValueError(_SUPPORTED)
+
+
+def _selected(function: str, arguments: list[str], interfaces: Sequence[Interface]) -> list[Interface]:
+    """Return the addresses among which a template of a single step chooses."""
+    match function, arguments:
+        case "GetInterfaceIP" | "GetInterfaceIPs", [name]:
+            return [each for each in interfaces if each.name == name]
+        case "GetPrivateIP" | "GetPublicIP", []:
+            return _source(function.replace("IP", "Interfaces"), interfaces)
+        case "GetPrivateIPs", []:
+            return [each for each in interfaces if each.private]
+        case "GetPublicIPs", []:
+            return [each for each in interfaces if each.address.is_global]
+    raise ValueError(_SUPPORTED)
+
+
+def _source(name: str, interfaces: Sequence[Interface]) -> list[Interface]:
+    """Return the addresses with which a chain of steps begins."""
+    if name not in _SOURCES:
+        raise ValueError(_SUPPORTED)
+    return [each for each in interfaces if _SOURCES[name](each)]
+
+
+def _addresses(found: list[Interface], *, only_first: bool) -> str:
+    ordered = sorted(found, key=lambda each: each.address.version)  # IPv4 first, as in Consul
+    return " ".join(str(each.address) for each in (ordered[:1] if only_first else ordered))
 
 
 def _filtered(found: list[Interface], step: list[str]) -> list[Interface]:

@@ -78,33 +78,52 @@ class _Layers:
 def read_tls(reader: ConfigReader, top: Fields, check_tls: CheckTLS | None) -> TLSFiles | None:
     """Return the TLS settings, checked by ``check_tls``; None if there is no certificate and therefore no HTTPS."""
     layers, before = _Layers(reader, top), len(top.faults)
-    cert, key, ca = (
-        _path(layers.of(each), each, Path.is_file, "file") for each in ("cert_file", "key_file", "ca_file")
-    )
-    ca_path = _path(layers.of("ca_path"), "ca_path", Path.is_dir, "directory")
+    cert, key, ca, ca_path = _paths(layers)
     files_exist = len(top.faults) == before
-    # A list, because every key must be read: an unread key is reported as unknown.
-    verifying = [each for each in ("verify_incoming_https", "verify_incoming") if layers.of(each).flag(each)]
+    verifying = _verifying_keys(layers)
     suites, prefer = _suites(reader, layers), top.flag("tls_prefer_server_cipher_suites")
     min_version = _min_version(layers)
-    if layers.auto and (cert or key):
-        own = "cert_file" if cert else "key_file"
-        layers.of(own).fault(own, "is given beside tls { auto = true }", "keep one of them")
-    elif (cert is None) != (key is None):
-        missing = "key_file" if key is None else "cert_file"
-        top.fault(missing, "missing", "HTTPS needs cert_file and key_file")
-    if verifying and not ((cert or layers.auto) and (ca or ca_path)):
-        problem = f"needs {'' if layers.auto else 'cert_file, key_file and '}ca_file or ca_path"
-        layers.of(verifying[0]).fault(verifying[0], problem, f"set them, or remove {verifying[0]}")
+    found = TLSFiles(cert, key, ca, bool(verifying), min_version, ca_path, suites, prefer, layers.names)
+    _check_certificate(layers, top, found)
+    if verifying:
+        _check_verification(layers, verifying[0], found)
     if not (layers.auto or (cert and key)):
         return None
-    found = TLSFiles(cert, key, ca, bool(verifying), min_version, ca_path, suites, prefer, layers.names)
     if check_tls is not None and files_exist:
         try:
             check_tls(found)
         except InvalidConfig as exc:
             reader.add_faults(exc)
     return found
+
+
+def _paths(layers: _Layers) -> tuple[Path | None, ...]:
+    """Return ``cert_file``, ``key_file``, ``ca_file`` and ``ca_path``."""
+    files = [_path(layers.of(each), each, Path.is_file, "file") for each in ("cert_file", "key_file", "ca_file")]
+    return *files, _path(layers.of("ca_path"), "ca_path", Path.is_dir, "directory")
+
+
+def _verifying_keys(layers: _Layers) -> list[str]:
+    """Return the keys that ask for client certificates. Both are read, because an unread key is reported as unknown."""
+    return [each for each in ("verify_incoming_https", "verify_incoming") if layers.of(each).flag(each)]
+
+
+def _check_certificate(layers: _Layers, top: Fields, found: TLSFiles) -> None:
+    """Report a certificate or key beside ``auto``, and a certificate or key that is given alone."""
+    if layers.auto and (found.cert_file or found.key_file):
+        own = "cert_file" if found.cert_file else "key_file"
+        layers.of(own).fault(own, "is given beside tls { auto = true }", "keep one of them")
+    elif (found.cert_file is None) != (found.key_file is None):
+        missing = "key_file" if found.key_file is None else "cert_file"
+        top.fault(missing, "missing", "HTTPS needs cert_file and key_file")
+
+
+def _check_verification(layers: _Layers, key: str, found: TLSFiles) -> None:
+    """Report that ``key`` asks for client certificates, although the server lacks HTTPS or a CA to verify them."""
+    has_https, has_ca = found.cert_file or layers.auto, found.ca_file or found.ca_path
+    if not (has_https and has_ca):
+        problem = f"needs {'' if layers.auto else 'cert_file, key_file and '}ca_file or ca_path"
+        layers.of(key).fault(key, problem, f"set them, or remove {key}")
 
 
 def _names(fields: Fields) -> tuple[str, ...]:

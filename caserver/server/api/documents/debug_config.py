@@ -10,6 +10,7 @@ from caserver.server.api.documents.servers import CONSUL_VERSION, contact_text, 
 from caserver.server.authority.cluster_servers import TRAILING_MAX
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.listeners import DISABLED, HTTPAddress
+from caserver.server.config.tls_settings import TLSFiles
 from caserver.server.state.stored.acl import ACLMode
 
 # Names -> their value on every server: features of Consul that caserver lacks, and secrets.
@@ -28,6 +29,7 @@ _CONSTANT = {
     "Segments Services StartJoinAddrsLAN StartJoinAddrsWAN Watches": (),
     "ACLAgentMasterToken ACLAgentToken ACLMasterToken ACLReplicationToken ACLToken EncryptKey KeyFile": "hidden",
 }
+_NO_TLS = TLSFiles(None, None, None, verify_incoming=False, min_version="tls12")  # shown for a server without HTTPS
 
 
 def debug_config(config: AgentConfig, mode: ACLMode, contact_max: float, size: int) -> dict[str, object]:
@@ -75,30 +77,46 @@ def _server(config: AgentConfig, mode: ACLMode, contact_max: float, size: int) -
 
 
 def _listeners(config: AgentConfig) -> dict[str, object]:
-    tls, sockets = config.tls, [each for each in config.listen.http if isinstance(each, UnixSocket)]
-    socket = sockets[0] if sockets else None
     return {
         "AllowWriteHTTPFrom": [str(each) for each in config.http.write_from],
-        "CAFile": "" if tls is None or tls.ca_file is None else str(tls.ca_file),
-        "CAPath": "" if tls is None or tls.ca_path is None else str(tls.ca_path),
-        "CertFile": "" if tls is None else str(tls.cert_file or ""),
         "ClientAddrs": list(config.listen.hosts),
         "HTTPAddrs": _addresses(config.listen.http, config.ports.http),
         "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,
         "HTTPPort": config.ports.http or DISABLED,
-        "HTTPSAddrs": _addresses(config.listen.https, config.ports.https) if tls is not None else [],
+        "HTTPSAddrs": _addresses(config.listen.https, config.ports.https) if config.tls is not None else [],
         "HTTPSPort": config.ports.https or DISABLED,
         "HTTPBlockEndpoints": list(config.http.block_endpoints),
         "HTTPResponseHeaders": dict(config.http.response_headers),
-        "TLSCipherSuites": [] if tls is None else list(tls.cipher_suites),
-        "TLSMinVersion": "tls12" if tls is None else tls.min_version,
-        "TLSPreferServerCipherSuites": tls is not None and tls.prefer_server_ciphers,
-        "UnixSocketGroup": "" if socket is None or socket.group is None else str(socket.group),
-        "UnixSocketMode": "" if socket is None or socket.mode is None else f"{socket.mode:04o}",
-        "UnixSocketUser": "" if socket is None or socket.user is None else str(socket.user),
-        "VerifyIncoming": tls is not None and tls.verify_incoming,
-        "VerifyIncomingHTTPS": tls is not None and tls.verify_incoming,
+        **_tls(config.tls or _NO_TLS),
+        **_first_socket(config.listen.http),
     }
+
+
+def _tls(tls: TLSFiles) -> dict[str, object]:
+    return {
+        "CAFile": _text(tls.ca_file),
+        "CAPath": _text(tls.ca_path),
+        "CertFile": _text(tls.cert_file),
+        "TLSCipherSuites": list(tls.cipher_suites),
+        "TLSMinVersion": tls.min_version,
+        "TLSPreferServerCipherSuites": tls.prefer_server_ciphers,
+        "VerifyIncoming": tls.verify_incoming,
+        "VerifyIncomingHTTPS": tls.verify_incoming,
+    }
+
+
+def _first_socket(places: Iterable[HTTPAddress]) -> dict[str, object]:
+    socket = next((each for each in places if isinstance(each, UnixSocket)), None)
+    group, mode, user = (None, None, None) if socket is None else (socket.group, socket.mode, socket.user)
+    return {
+        "UnixSocketGroup": _text(group),
+        "UnixSocketMode": "" if mode is None else f"{mode:04o}",
+        "UnixSocketUser": _text(user),
+    }
+
+
+def _text(value: object) -> str:
+    return "" if value is None else str(value)
 
 
 def _addresses(places: Iterable[HTTPAddress], port: int | None) -> list[str]:

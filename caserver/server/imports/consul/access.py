@@ -10,6 +10,8 @@ import re
 from collections.abc import Iterator, Sequence
 from uuid import NAMESPACE_URL, uuid5
 
+from msgspec import Struct
+
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidArchive, InvalidRequest
 from caserver.server.acl.binding_rules import SERVICE_NAME
@@ -45,6 +47,26 @@ class _LeftOut(Exception):
     """All reasons why a token does not come along."""
 
 
+class _Given(Struct, frozen=True):
+    """The permissions of a token and its roles together, in all datacenters."""
+
+    holders: list[records.Role]  # the token, then its roles
+    policy_ids: list[str]
+    services: list[records.Identity]
+    nodes: list[records.Identity]
+    templated: list[records.Identity]
+
+    @classmethod
+    def of(cls, holders: list[records.Role]) -> _Given:
+        return cls(
+            holders=holders,
+            policy_ids=[*dict.fromkeys(link.id for holder in holders for link in holder.policies)],
+            services=[each for holder in holders for each in holder.service_identities],
+            nodes=[each for holder in holders for each in holder.node_identities],
+            templated=[each for holder in holders for each in holder.templated_policies],
+        )
+
+
 class Access:
     """The tokens and policies of a snapshot that come along, and the reasons for the others."""
 
@@ -61,10 +83,9 @@ class Access:
             self._add_policy(policy)
         links = 0
         for token in found.of(records.Token):
-            holders = (token, *(self._roles[link.id] for link in token.roles if link.id in self._roles))
             links += sum(
                 len(each.policies) + len(each.service_identities + each.node_identities + each.templated_policies)
-                for each in holders
+                for each in self._with_roles(token)
             )
             if links > LINKS_MAX:
                 problem = f"with their roles, the tokens have more than {LINKS_MAX} policies and identities"
@@ -122,32 +143,44 @@ class Access:
         self.tokens.append((token, Secret(given.secret_id)))
 
     def _permissions(self, token: records.Token) -> tuple[list[str], list[ServiceIdentity]]:
-        """Return the policies and service identities of a token and its roles. Links to deleted ones have no effect."""
-        holders = [token, *(self._roles[link.id] for link in token.roles if link.id in self._roles)]
-        linked = list(dict.fromkeys(link.id for each in holders for link in each.policies))
-        identities = [each for holder in holders for each in holder.service_identities]
-        templated = [each for holder in holders for each in holder.templated_policies]
-        nodes = [
-            records.Identity(template_name=_NODE, template_variables={"Name": each.node_name})
-            for holder in holders
-            for each in holder.node_identities
-            if each.datacenter == self._datacenter
-        ]
-        here = [each for each in (*templated, *nodes) if self._is_here(each.datacenters)]
-        _require_none(
-            *self._unusable(token),
-            *_unknown(holders),
-            *(f"its policy {self._refused[each]} is left out" for each in linked if each in self._refused),
-            *self._identity_faults(identities),
-            *self._ambiguous(templated),
-            *(fault for each in here for fault in _template_faults(each)),
-        )
-        services = [ServiceIdentity(each.service_name, each.datacenters) for each in identities]
-        services += [ServiceIdentity(_name(each)) for each in here if each.template_name == _SERVICE]
-        policies = [each for each in linked if each in self.policies]
-        policies += [self._rendered(each) for each in here if each.template_name != _SERVICE]
+        """Return the policies and service identities of a token and its roles. Links to deleted policies have no effect.
+
+        _LeftOut unless every rule comes along: without one of its rules, the token could have more permissions.
+        """
+        given = _Given.of(self._with_roles(token))
+        templated = self._templated_here(given)
+        _require_none(*self._faults(token, given, templated))
+        services = [ServiceIdentity(each.service_name, each.datacenters) for each in given.services]
+        policies = [each for each in given.policy_ids if each in self.policies]
+        for each in templated:
+            if each.template_name == _SERVICE:
+                services.append(ServiceIdentity(_name(each)))
+            else:
+                policies.append(self._rendered(each))
         _require_none(*self._overruled(policies, services))
         return policies, services
+
+    def _with_roles(self, token: records.Token) -> list[records.Role]:
+        """Return a token and its roles. Links to deleted roles have no effect."""
+        return [token, *(self._roles[link.id] for link in token.roles if link.id in self._roles)]
+
+    def _templated_here(self, given: _Given) -> list[records.Identity]:
+        """Return the templated policies that apply in this datacenter. A node identity counts as such a policy."""
+        templated = [each for each in given.templated if self._is_here(each.datacenters)]
+        names = (each.node_name for each in given.nodes if each.datacenter == self._datacenter)
+        return templated + [records.Identity(template_name=_NODE, template_variables={"Name": name}) for name in names]
+
+    def _faults(self, token: records.Token, given: _Given, templated_here: list[records.Identity]) -> Iterator[str]:
+        """Yield each reason why the permissions of a token cannot be converted exactly."""
+        yield from self._unusable(token)
+        yield from _unknown(given.holders)
+        for policy_id in given.policy_ids:
+            if policy_id in self._refused:
+                yield f"its policy {self._refused[policy_id]} is left out"
+        yield from self._identity_faults(given.services)
+        yield from self._ambiguous(given.templated)
+        for each in templated_here:
+            yield from _template_faults(each)
 
     def _unusable(self, token: records.Token) -> Iterator[str]:
         if token.rules or not token.accessor_id or not token.secret_id:

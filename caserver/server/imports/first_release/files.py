@@ -68,20 +68,31 @@ def read_directory(marker: bytes, journal: bytes | None, snapshot: bytes | None)
         raise ValueError("raft.log is missing")
     log = Contents() if journal is None else _journal(journal)
     index, term, state = (FIRST_INDEX, 0, None) if snapshot is None else _snapshot(snapshot)
-    if log.entries and log.entries[0][1] > index:
-        raise ValueError(f"raft.log starts at entry {log.entries[0][1]}, and no snapshot reaches it")
-    held = next((each[2] for each in log.entries if each[1] == index), None)
-    if held not in {None, term} and log.commit >= index:
-        raise ValueError(f"snapshot and raft.log contradict each other at entry {index}")
-    # A log without the last entry of the snapshot was about to be replaced by the leader's.
-    later = [each for each in log.entries if each[1] > index] if held == term else []
+    later = _entries_after(log, index, term)
     if later:
         _, index, term = later[-1]
     if index < log.commit:
         raise ValueError(f"entry {log.commit} is committed, but raft.log ends with entry {index}")
-    found["state"] = replay(state, (command[1:] for command, _, _ in later if command[:1] == COMMAND))
+    found["state"] = replay(state, _commands(later))
     found |= {"voter": found["initialised"], "node_term": max(log.term, term), "term": term, "index": index}
     return convert(found, Server)
+
+
+def _commands(entries: list[tuple[bytes, int, int]]) -> Iterator[bytes]:
+    """Yield the commands among the entries of a log."""
+    return (content[1:] for content, _, _ in entries if content[:1] == COMMAND)
+
+
+def _entries_after(log: Contents, index: int, term: int) -> list[tuple[bytes, int, int]]:
+    """Return the entries that continue a snapshot, whose last entry has ``index`` and ``term``; ValueError if both disagree."""
+    if log.entries and log.entries[0][1] > index:
+        raise ValueError(f"raft.log starts at entry {log.entries[0][1]}, and no snapshot reaches it")
+    term_in_log = next((each[2] for each in log.entries if each[1] == index), None)
+    if term_in_log == term:
+        return [each for each in log.entries if each[1] > index]
+    if term_in_log is not None and log.commit >= index:
+        raise ValueError(f"snapshot and raft.log contradict each other at entry {index}")
+    return []  # a log without the last entry of the snapshot was about to be replaced by the leader's
 
 
 def _snapshot(content: bytes) -> tuple[int, int, bytes]:
