@@ -5,14 +5,23 @@ from immutables import Map
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.removals import ROOTS_MAX, bar_roots
 from caserver.server.state.machine.restore_apply import restored_state
-from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.commands import RaiseLevel, RestoreChunk
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL, HOLDERS_LEVEL
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.results import Applied, Refused
 from tests.testkit.builders.examples import Examples, fields
 from tests.testkit.builders.histories import members_of_level, varied_steps
-from tests.testkit.builders.states import NOW, initialized
+from tests.testkit.builders.states import NOW, applied, held, initialized, issue, new_root
 
 PARTS = 3  # of a recording, so that each test is short
+
+
+def at_level(level):
+    return replace(initialized(), raised_to=level if level > 1 else UNSET)
 
 
 def members_set(value, before):
@@ -50,3 +59,32 @@ def test_a_restore_at_the_first_level_has_no_rule_for_later_members():
     after = restored_state(cluster, snapshot, NOW)
 
     assert [name for name in later if getattr(after, name) != getattr(snapshot, name)] == ["raised_to"]
+
+
+@pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL))
+def test_a_full_memory_of_roots_sets_no_member_of_a_later_level(level):
+    state = at_level(level)
+
+    after = bar_roots(state, (new_root(f"root {number}") for number in range(ROOTS_MAX + 1)))
+
+    assert set(members_set(after, state)) - members_of_level(level) == set()
+
+
+@pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL + 1))
+def test_the_level_only_rises(level):
+    state = at_level(level)
+
+    for wanted in range(1, HIGHEST_LEVEL + 1):
+        assert (apply(state, RaiseLevel(NOW, wanted))[0] is not state) == (wanted > level)
+
+
+@pytest.mark.parametrize("line", ["caserver-state", "HeldBatches", "Rest"])
+def test_a_restore_refuses_each_line_of_a_later_level(line):
+    """An earlier release cannot read the line, so every server must refuse it."""
+    saved = at_level(HOLDERS_LEVEL)
+    saved = applied(saved, held(issue(saved, "web"), "host a"))
+    (piece,) = (each.decode() for each in encode_state(saved) if each.startswith(f'["{line}"'.encode()))
+    chunk = RestoreChunk("r", NOW, 0, piece, ())
+
+    assert isinstance(apply(at_level(HOLDERS_LEVEL), chunk)[1], Applied)
+    assert isinstance(apply(at_level(HOLDERS_LEVEL - 1), chunk)[1], Refused)
