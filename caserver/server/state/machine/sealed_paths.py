@@ -5,13 +5,13 @@ A type is searched once, at import. The result is one ``SealedPath`` for each de
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from types import UnionType
 from typing import Any, Union, get_args, get_origin
 
 from immutables import Map
-from msgspec import Struct
+from msgspec import Struct, UnsetType
 from msgspec.structs import fields, replace
 
 from caserver.server.state.stored.model import Restoring
@@ -30,8 +30,8 @@ class _Field(Struct, frozen=True):
     owner: type[Struct]
     name: str
 
-    def read(self, values: Sequence[Any]) -> list[Any]:
-        return [getattr(each, self.name) for each in values if isinstance(each, self.owner)]
+    def read(self, value: Any) -> Iterable[Any]:
+        return (getattr(value, self.name),) if isinstance(value, self.owner) else ()
 
     def rewrite(self, value: Any, owners: Owners, visit: Visit) -> Any:
         if not isinstance(value, self.owner):
@@ -42,8 +42,8 @@ class _Field(Struct, frozen=True):
 class _Items(Struct, frozen=True):
     """The step from a tuple of any length to all its items."""
 
-    def read(self, values: Sequence[Any]) -> list[Any]:
-        return [item for each in values if isinstance(each, tuple) for item in each]
+    def read(self, value: Any) -> Iterable[Any]:
+        return value if isinstance(value, tuple) else ()
 
     def rewrite(self, value: Any, owners: Owners, visit: Visit) -> Any:
         return tuple(visit(each, owners) for each in value) if isinstance(value, tuple) else value
@@ -54,8 +54,8 @@ class _Position(Struct, frozen=True):
 
     number: int
 
-    def read(self, values: Sequence[Any]) -> list[Any]:
-        return [each[self.number] for each in values if isinstance(each, tuple)]
+    def read(self, value: Any) -> Iterable[Any]:
+        return (value[self.number],) if isinstance(value, tuple) else ()
 
     def rewrite(self, value: Any, owners: Owners, visit: Visit) -> Any:
         if not isinstance(value, tuple):
@@ -67,8 +67,8 @@ class _Position(Struct, frozen=True):
 class _MapValues(Struct, frozen=True):
     """The step from a ``Map`` to all its values."""
 
-    def read(self, values: Sequence[Any]) -> list[Any]:
-        return [item for each in values if isinstance(each, Map) for item in each.values()]
+    def read(self, value: Any) -> Iterable[Any]:
+        return value.values() if isinstance(value, Map) else ()
 
     def rewrite(self, value: Any, owners: Owners, visit: Visit) -> Any:
         if not isinstance(value, Map):
@@ -88,12 +88,14 @@ class SealedPath(Struct, frozen=True):
         """The names of the members on the way, such as ``stored.secrets``; empty if there is no struct on the way."""
         return ".".join(step.name for step in self.steps if isinstance(step, _Field))
 
-    def read(self, value: object) -> list[Sealed]:
-        """Return the sealed values at this path."""
-        found = [value]
+    def read(self, value: object) -> list[Sealed | UnsetType | None]:
+        """Return the values at this path, also those that are None or UNSET. This runs for each command."""
+        found: list[Any] = [value]
         for step in self.steps:
-            found = step.read(found)
-        return [Sealed(each) for each in found if isinstance(each, bytes)]
+            outer, found = found, []
+            for each in outer:
+                found += step.read(each)
+        return found
 
     def rewrite(self, value: object, visit: Callable[[Sealed, Owners], Sealed]) -> Any:
         """Return ``value`` with the result of ``visit`` in place of each sealed value at this path."""

@@ -136,7 +136,12 @@ def test_a_secret_is_found_within_maps_tuples_and_unions() -> None:
     (path,) = sealed_paths(Nested | None)
     value = Nested(b"plain", Map({"a": ((1, b"secret"), (2, None))}))
 
-    assert (str(path), path.read(value), path.read(Nested(b"plain")), path.read(None)) == ("table", [b"secret"], [], [])
+    assert (str(path), path.read(value), path.read(Nested(b"plain")), path.read(None)) == (
+        "table",
+        [b"secret", None],
+        [],
+        [],
+    )
     assert path.rewrite(value, lambda _, owners: owners[1:]).table["a"] == ((1, ("a", 1)), (2, None))
 
 
