@@ -114,9 +114,9 @@ class Fetcher:
         nonce = self._entropy.bytes(16).hex()
         query = urlencode({"nonce": nonce, "partner": asker})
         answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
-        taken = offers.taken(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))
+        result = offers.read_offer(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))
         self._preferred = url
-        return taken
+        return result
 
 
 def _context(partner: Partner, state: CAState) -> ssl.SSLContext:

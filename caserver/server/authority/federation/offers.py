@@ -98,7 +98,7 @@ def _stored(partner: Partner) -> _Stored:
     return _Stored(roots, keys, partner.remote.authorities if partner.remote else ())
 
 
-def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> FetchResult:
+def read_offer(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) -> FetchResult:
     """Return the result of an answer; ValueError unless it is a good one of this partner, to this question."""
     before = partner.remote or Remote(())
     offer, authorities = _verified(answer, before, nonce)
@@ -132,7 +132,9 @@ def taken(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: int) 
 def _lost(partner: Partner, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:
     """Return the roots that stay although a restore may have lost them, and since when.
 
-    The partner cannot name a root that it has lost. So any withdrawal may mean that one, as on its own hosts.
+    A restored partner does not know the roots that it created after its backup, so it cannot withdraw them by name. If the key
+    of a lost root is stolen, its operator withdraws the restored root instead. Therefore every new withdrawal ends all lost
+    roots; otherwise we would go on trusting the stolen key. The partner's own hosts follow the same rule.
     """
     known = dict(before.withdrawals)
     if any(count % 2 and count > known.get(name, 0) for name, count in offer.withdrawals.items()):

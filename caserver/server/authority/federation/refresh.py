@@ -147,8 +147,8 @@ class Refresh:
     async def _attempt(self, partner: Partner, progress: _Progress) -> str:
         """Fetch and store a bundle; return why that failed, or an empty text."""
         try:
-            taken = await progress.fetcher.fetch(partner, self._log.state)
-            bundle, remote = taken.bundle, taken.remote
+            result = await progress.fetcher.fetch(partner, self._log.state)
+            bundle, remote = result.bundle, result.remote
             if (bundle, remote) != (partner.bundle, partner.remote) or partner.is_from_backup:
                 at = epoch_seconds(self._clock)
                 await commit(self._log, RefreshPartner(at, partner.trust_domain, partner.added_at, bundle, remote))
@@ -161,7 +161,7 @@ class Refresh:
             counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
             _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
             progress.changed_at.append(self._clock.monotonic())
-        return printable(taken.fault)
+        return printable(result.fault)
 
 
 def _since(before: float | None, now: float, *, lasts: bool) -> float | None:
