@@ -6,10 +6,11 @@ from datetime import UTC, datetime
 import jwt
 import pytest
 import pytest_asyncio
+from msgspec.structs import replace
 from spiffe import JwtBundle, JwtSvid, TrustDomain
 
 from caserver.server.authority.clock_guard import STEADY
-from caserver.server.authority.jwts.keys import PUBLISHED_FOR
+from caserver.server.authority.jwts.keys import PUBLISHED_FOR, rotation_at
 from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport
@@ -271,3 +272,11 @@ async def test_another_key_wakes_the_hosts(net, us):
     await net.clock.advance(1)
 
     assert blocked.done()
+
+
+async def test_no_rotation_is_due_without_keys_or_without_settings(net, us):
+    issuer, now = us.state.jwt, int(net.clock.now().timestamp())
+
+    assert rotation_at(issuer, now) == issuer.rotated_at + issuer.settings.rotation_period
+    assert rotation_at(replace(issuer, keys=()), now) is None  # after a theft, until the leader has made new keys
+    assert rotation_at(replace(issuer, settings=None), now) is None
