@@ -1,6 +1,6 @@
 """The certificate authority of the leader.
 
-Step 4 of a leaf: dispatch the request. ``Authority.handlers`` are the entry points of all requests to the CA.
+Step 4 of a leaf: dispatch the request. ``Authority.handlers`` and ``write_handlers`` are the entry points of all requests to the CA.
 
 At the start of a term, ``_start`` initializes an empty cluster, completes the change that a former leader announced, and
 opens the CA key. Then ``maintenance`` runs until the term ends. If the CA fails, the server keeps its leadership: it retries
@@ -63,6 +63,7 @@ from caserver.server.authority.upkeep.maintenance import Maintenance
 from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.validity import validity_problems
+from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.ca import (
     AbandonCleanup,
@@ -80,7 +81,6 @@ from caserver.server.operations.ca import (
     Plan,
     ReadCleanups,
     ReadForecast,
-    Removed,
     RenewIntermediate,
     Revoke,
     RotateRoot,
@@ -91,21 +91,16 @@ from caserver.server.operations.ca import (
     WithdrawRoot,
 )
 from caserver.server.operations.cluster import (
-    AbortRestore,
     AdmitRestore,
-    CommitRestore,
     FinishUpgrade,
     ReadAt,
     ReadIndex,
-    RestoreProgress,
-    RestoreRequest,
-    StageRestore,
 )
 from caserver.server.operations.grants import ChangeGrant, RenewLeaves
 from caserver.server.operations.jwts import SignJWT
 from caserver.server.operations.pods import SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
-from caserver.server.operations.table import Handler, Handlers
+from caserver.server.operations.table import Handlers
 from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
@@ -133,7 +128,7 @@ def term_led(state: CAState, leadership: Leadership) -> _Term:
 
 
 class Authority:
-    """The certificate authority of one server; ``handlers`` do its operations while the server leads."""
+    """The certificate authority of one server; its handlers do its operations while the server leads."""
 
     def __init__(
         self,
@@ -222,7 +217,7 @@ class Authority:
             clock=clock,
         )
         self._signing_request = SigningRequest(
-            log, tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
+            tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )
         self._restoration = Restoration(log, tasks=self._tasks, keyring=keyring, clock=clock)
         self._maintenance = Maintenance(
@@ -243,12 +238,19 @@ class Authority:
         self._start_error = ""  # why the CA did not start; empty if it did
         self._retry_now = asyncio.Event()  # set when the configuration changed: do not wait for the backoff
         self._logged_writes: dict[str, None] = {}  # request IDs, oldest first
-        grants = ServiceGrants(log, reissued=reissued, pod_leaves=pod_leaves, clock=clock, guard=self.clock_guard)
+        grants = ServiceGrants(reissued=reissued, pod_leaves=pod_leaves, clock=clock, guard=self.clock_guard)
+        partners = Partners(log, guard=self.clock_guard, download=download, clock=clock, entropy=entropy)
         connect: Handlers = {
             SignLeaves: self._sign,
             SignForPods: self._sign_for_pods,
             SignJWT: self._jwts.sign,
             SignForClients: self._sign_for_clients,
+            ReadCleanups: self._cleanups.read,
+            ReadForecast: self._read_forecast,
+            AdmitRestore: self._restoration.admit,
+            **self._refresh.handlers,
+        }
+        connect_writes: WriteHandlers = {
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
             **dict.fromkeys((ChangeGrant, RenewLeaves), grants.change),
@@ -261,23 +263,18 @@ class Authority:
             ShortenChains: self._change_root,
             WithdrawRoot: self._change_root,
             Revoke: self._revocations.revoke,
-            ReadCleanups: self._cleanups.read,
-            ReadForecast: self._read_forecast,
-            AbandonCleanup: self._abandon_cleanup,
-            AdmitRestore: self._restore,
-            StageRestore: self._restore,
-            CommitRestore: self._restore,
-            AbortRestore: self._restore,
-            **Partners(
-                log, gate=gate, guard=self.clock_guard, download=download, clock=clock, entropy=entropy
-            ).handlers,
-            **self._refresh.handlers,
-            **self._jwt_keys.handlers,
+            AbandonCleanup: self._cleanups.abandon,
+            **self._restoration.write_handlers,
+            **partners.write_handlers,
+            **self._jwt_keys.write_handlers,
         }
         self.handlers: Handlers = {
             ReadIndex: self._read_index,
-            FinishUpgrade: partial(finish_upgrade, log, clock),
             **{request: partial(self._require_connect, handler) for request, handler in connect.items()},
+        }
+        self.write_handlers: WriteHandlers = {
+            FinishUpgrade: partial(finish_upgrade, log, clock),
+            **{request: partial(self._require_connect, handler) for request, handler in connect_writes.items()},
         }
 
     @property
@@ -403,7 +400,9 @@ class Authority:
                 "ignored; change the CA with `caserver connect ca set-config`"
             )
 
-    async def _require_connect(self, handler: Handler, caller: Caller, request: Request[Any]) -> Answer:
+    async def _require_connect(
+        self, handler: Callable[[Any, Any], Awaitable[Answer]], caller: Caller | Write, request: Request[Any]
+    ) -> Answer:
         """Call ``handler``; ConnectDisabled if this server runs without Connect."""
         if self._initial is None:
             raise ConnectDisabled
@@ -466,47 +465,35 @@ class Authority:
                 raise
             raise NotInitialized(f"{exc.detail}: {self._start_error}") from exc
 
-    async def _change(self, caller: Caller, request: AnyChange) -> Plan:
+    async def _change(self, write: Write, request: AnyChange) -> Plan:
         self.clock_guard.require()
-        admit_again = self._admission(caller, request)
         if request.dry_run:
-            return await self._rotation.change(request, caller.request_id, admit=admit_again)
+            return await self._rotation.change(write, request)
         await self._reach.transfer_leadership_if_key_fails()
-        self._log_write(caller)
+        self._log_write(write.caller)
         if isinstance(request, ChangeConfiguration) and self._initial is not None and not self.is_initialized:
-            request = await self._initialization.from_request(request, self._initial, admit=admit_again)
+            request = await self._initialization.from_request(request, self._initial, admit=write.admit)
             self._retry_now.set()
-        return await self._rotation.change(request, caller.request_id, admit=admit_again)
+        return await self._rotation.change(write, request)
 
-    async def _change_root(self, caller: Caller, request: DistrustRoot | ShortenChains | WithdrawRoot) -> Plan:
-        await self._log.barrier()
+    async def _change_root(self, write: Write, request: DistrustRoot | ShortenChains | WithdrawRoot) -> Plan:
+        await self._log.barrier()  # a stale state may have another active root
         state = self._log.state
         request = structs.replace(request, root_id=complete_id(state, request.root_id))
         if isinstance(request, DistrustRoot):
             active = None if state.active_root is None else state.active_root.id
-            if request.root_id in {"", active} or caller.request_id in state.requests:
-                return await self._change(caller, request)
+            if request.root_id in {"", active} or write.record_in(state) is not None:
+                return await self._change(write, request)
             check_index(state, request.cas, 0)
         self.clock_guard.require()
-        return await self._former_roots.change(caller, request, admit=self._admission(caller, request))
+        return await self._former_roots.change(write, request)
 
-    async def _take_step(self, caller: Caller, step: Step) -> Plan:
-        return await (self._change(caller, step) if isinstance(step, RotateRoot) else self._change_root(caller, step))
+    async def _take_step(self, write: Write, step: Step) -> Plan:
+        return await (self._change(write, step) if isinstance(step, RotateRoot) else self._change_root(write, step))
 
-    async def _make_csr(self, caller: Caller, request: MakeCSR) -> CSRMade:
+    async def _make_csr(self, write: Write, request: MakeCSR) -> CSRMade:
         await self._reach.transfer_leadership_if_key_fails()
-        return await self._signing_request.change(caller, request, admit=self._admission(caller, request))
-
-    async def _abandon_cleanup(self, caller: Caller, request: AbandonCleanup) -> Removed:
-        return await self._cleanups.abandon(caller, request, admit=self._admission(caller, request))
-
-    async def _restore(self, caller: Caller, request: RestoreRequest) -> RestoreProgress:
-        return await self._restoration.execute(caller, request, admit=self._admission(caller, request))
-
-    def _admission(self, caller: Caller, request: Request[Any]) -> Callable[[], None]:
-        """Return a check for requests that waited: it raises PermissionDenied if the caller has lost its permission."""
-        permission = request.operation.permission
-        return partial(admit, self._gate, caller, permission, operation=type(request).__name__)
+        return await self._signing_request.change(write, request)
 
     def _log_write(self, caller: Caller) -> None:
         """Log a configuration write once: retries have the same request ID."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 import structlog
 from msgspec.structs import replace
@@ -11,6 +12,7 @@ from caserver.common.environment import Clock
 from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import LIMIT
+from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.operations.ca import Expiry, ForecastRead, ReadCertificates
 from caserver.server.operations.cluster import (
@@ -57,12 +59,12 @@ class ClusterServers:
         self._problems = problems
         self._certificates = certificates
         self._record = record
-        self.handlers: Handlers = {
-            ReadServers: self._read,
-            ReadCertificates: self._read_certificates,
-            TransferLeadership: self._transfer,
-            AddPeer: self._add,
-            RemovePeer: self._remove,
+        self.handlers: Handlers = {ReadServers: self._read, ReadCertificates: self._read_certificates}
+        # Raft makes these changes, not a command. So nothing may wait between the start of a decision and its call of Raft.
+        self.write_handlers: WriteHandlers = {
+            TransferLeadership: lambda write, request: write.each_time(partial(self._transfer, request)),
+            AddPeer: lambda write, request: write.each_time(partial(self._add, request)),
+            RemovePeer: lambda write, request: write.each_time(partial(self._remove, request)),
         }
 
     async def _read(self, _caller: Caller, request: ReadServers) -> ServersRead:
@@ -78,7 +80,7 @@ class ClusterServers:
     async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
         return ForecastRead(tuple(self._certificates()))
 
-    async def _add(self, _caller: Caller, request: AddPeer) -> PeersChanged:
+    async def _add(self, request: AddPeer, _attempt: Attempt) -> PeersChanged:
         leadership, address = self._log.leadership, ServerAddress(request.host, request.port)
         for name, each in leadership.addresses.items():
             if name != request.name and name in leadership.servers and str(each).lower() == str(address).lower():
@@ -88,7 +90,7 @@ class ClusterServers:
             return PeersChanged(tuple(self._log.leadership.servers), answer.reason)
         return PeersChanged(tuple(sorted({*self._log.leadership.servers, answer.name})))
 
-    async def _remove(self, _caller: Caller, request: RemovePeer) -> PeersChanged:
+    async def _remove(self, request: RemovePeer, _attempt: Attempt) -> PeersChanged:
         address = request.address or str(self._log.leadership.addresses.get(request.name, ""))
         answer = await self._change("RemovePeer", RemoveServer(request.name, request.address), address)
         if answer.verdict is Verdict.WAITING:
@@ -112,7 +114,7 @@ class ClusterServers:
             self._record({**fields, "peer": outcome.name})
         return outcome
 
-    async def _transfer(self, caller: Caller, request: TransferLeadership) -> LeadershipMoved:
+    async def _transfer(self, request: TransferLeadership, attempt: Attempt) -> LeadershipMoved:
         leadership = self._log.leadership
         if leadership.node == request.to or (request.to is None and leadership.node != request.away_from):
             return LeadershipMoved(leadership.node)
@@ -121,7 +123,7 @@ class ClusterServers:
         if request.to is not None and request.to not in leadership.peers:
             names = ", ".join(sorted({leadership.node, *leadership.peers}))
             raise InvalidRequest(f'id "{request.to[:64]}" is not a server of this cluster; the servers are {names}')
-        _log.info("leadership transfer", to=request.to, source=caller.source)
+        _log.info("leadership transfer", to=request.to, source=attempt.caller.source)
         await self._raft.transfer_leadership(request.to)
         after = self._log.leadership
         if after.is_leader or after.leader is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, TypeVar
 
 from caserver.common.environment import Clock, first, shielded, within
@@ -34,7 +35,11 @@ class ExclusiveTasks:
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]], *, provider_timeout: float = PROVIDER_TIMEOUT) -> T:
         """Wait for earlier tasks and a barrier, then call ``work``. It runs to its end even if the caller is cancelled."""
-        task = asyncio.get_running_loop().create_task(self._run(work, provider_timeout))
+        return await self.in_turn(partial(self._after_barrier, work, provider_timeout))
+
+    async def in_turn(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Like ``run``, for ``writes``, whose work begins with the barrier."""
+        task = asyncio.get_running_loop().create_task(self._run(work))
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         return await shielded(task)
@@ -58,11 +63,15 @@ class ExclusiveTasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _run(self, work: Callable[[], Coroutine[Any, Any, T]], provider_timeout: float) -> T:
+    async def _run(self, work: Callable[[], Awaitable[T]]) -> T:
         async with self._lock:
-            await self._log.barrier()
-            self._deadline = self._clock.monotonic() + provider_timeout
+            self._deadline = self._clock.monotonic() + PROVIDER_TIMEOUT
             return await work()
+
+    async def _after_barrier(self, work: Callable[[], Awaitable[T]], provider_timeout: float) -> T:
+        await self._log.barrier()
+        self._deadline = self._clock.monotonic() + provider_timeout
+        return await work()
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)

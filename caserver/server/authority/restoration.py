@@ -6,9 +6,7 @@ pieces that are in the log.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import assert_never
 
 import structlog
 from msgspec.structs import replace
@@ -18,21 +16,21 @@ from caserver.errors import Conflict, InvalidArchive
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.barred_roots import checked_restore
+from caserver.server.authority.writes import Attempt, Write, WriteHandlers
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.cluster import (
     AbortRestore,
     AdmitRestore,
     CommitRestore,
     RestoreProgress,
-    RestoreRequest,
     StageRestore,
 )
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, submit
+from caserver.server.state.log import Log
 from caserver.server.state.machine.expiry import is_idle
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit
-from caserver.server.state.stored.model import RESTORE_IDLE, CAState
+from caserver.server.state.stored.model import RESTORE_IDLE, CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 from caserver.server.state.views.key_change import reports
 
@@ -44,38 +42,31 @@ _log = structlog.get_logger("caserver.authority.restoration")
 
 
 class Restoration:
-    """Executes the steps of a restore."""
+    """Executes the steps of a restore, which share one request ID. Only the commit records it.
+
+    Conflict: another restore is in progress, or this one was given up. InvalidArchive: the snapshot is refused.
+    """
 
     def __init__(self, log: Log, *, tasks: ExclusiveTasks, keyring: Keyring, clock: Clock) -> None:
         self._log = log
         self._tasks = tasks
         self._keyring = keyring
         self._clock = clock
+        self.write_handlers: WriteHandlers = {
+            StageRestore: lambda write, request: write.once(partial(self._stage, write, request), repeated=_done),
+            CommitRestore: self._restore,
+            AbortRestore: lambda write, _: write.once(partial(self._abort, write), repeated=_done),
+        }
 
-    async def execute(self, caller: Caller, request: RestoreRequest, *, admit: Callable[[], None]) -> RestoreProgress:
-        """Execute one step. Conflict: another restore is in progress, or this one was given up. InvalidArchive: refused.
-
-        ``admit`` checks the caller's permission again before the commit, which may have waited for other tasks.
-        """
-        match request:
-            case AdmitRestore():
-                return self._admit()
-            case StageRestore():
-                return await self._stage(caller, request)
-            case CommitRestore():
-                return await self._tasks.run(partial(self._commit, caller, request, admit))
-            case AbortRestore():
-                return await self._abort(caller)
-            case _:
-                assert_never(request)
-
-    def _admit(self) -> RestoreProgress:
+    async def admit(self, _caller: Caller, _request: AdmitRestore) -> RestoreProgress:
+        """Raise Conflict if another restore is in progress."""
         state = self._log.state
         if state.restoring is not None and not is_idle(state.restoring, epoch_seconds(self._clock)):
             raise Conflict(_BUSY)
         return RestoreProgress(state.index)
 
-    async def _stage(self, caller: Caller, request: StageRestore) -> RestoreProgress:
+    async def _stage(self, write: Write, request: StageRestore, attempt: Attempt) -> RestoreProgress:
+        caller = attempt.caller
         if request.number == 0:
             require_keys(request.key_ids, self._log.leadership, self._keyring)
             _log.info("restore started", source=caller.source, request_id=caller.request_id)
@@ -86,12 +77,17 @@ class Restoration:
             piece=request.piece.reveal(),
             key_ids=request.key_ids,
         )
-        return self._progress(caller, await submit(self._log, command))
+        return self._progress(write, await attempt.submit(command))
 
-    async def _commit(self, caller: Caller, request: CommitRestore, admit: Callable[[], None]) -> RestoreProgress:
-        state = self._log.state
-        if caller.request_id not in state.requests:  # after a restore, the caller's token may be gone
-            admit()
+    async def _restore(self, write: Write, request: CommitRestore) -> RestoreProgress:
+        def repeated(state: CAState, record: RequestRecord) -> RestoreProgress:
+            _log_restored(write.caller, record.index, before=state, after=state)  # the first attempt may not have
+            return _done(state, record)
+
+        return await write.once(partial(self._commit, write, request), repeated=repeated, turn=self._tasks)
+
+    async def _commit(self, write: Write, request: CommitRestore, attempt: Attempt) -> RestoreProgress:
+        state, caller = attempt.state, attempt.caller
         if state.restoring is not None and state.restoring.request_id == caller.request_id:
             require_keys(state.restoring.key_ids, self._log.leadership, self._keyring)
             # Again, because a root may have been distrusted while the pieces arrived.
@@ -101,30 +97,22 @@ class Restoration:
         command = RestoreCommit(
             request_id=caller.request_id, at=epoch_seconds(self._clock), pieces=request.pieces, digest=request.digest
         )
-        progress = self._progress(caller, await submit(self._log, command))
-        before, after = state.acl.tokens, self._log.state.acl.tokens
-        _log.info(
-            "the cluster is restored",
-            source=caller.source,
-            request_id=caller.request_id,
-            index=progress.index,
-            tokens_back=sum(each not in before for each in after),
-            tokens_gone=sum(each not in after for each in before),
-        )
+        progress = self._progress(write, await attempt.submit(command))
+        _log_restored(caller, progress.index, before=state, after=self._log.state)
         return RestoreProgress(progress.index, done=True)
 
-    async def _abort(self, caller: Caller) -> RestoreProgress:
-        result = await submit(self._log, RestoreAbort(request_id=caller.request_id, at=epoch_seconds(self._clock)))
+    async def _abort(self, write: Write, attempt: Attempt) -> RestoreProgress:
+        result = await attempt.submit(RestoreAbort(request_id=attempt.caller.request_id, at=epoch_seconds(self._clock)))
         if isinstance(result, Refused):  # the restore is done, or never began
-            return _present_progress(self._log.state, caller.request_id)
+            return _present_progress(self._log.state, write)
         return RestoreProgress(result.index)
 
-    def _progress(self, caller: Caller, result: Result) -> RestoreProgress:
+    def _progress(self, write: Write, result: Result) -> RestoreProgress:
         match result:
             case Applied(index=index):
                 return RestoreProgress(index)
             case Refused(reason=Reason.DUPLICATE_REQUEST):
-                return _present_progress(self._log.state, caller.request_id)
+                return _present_progress(self._log.state, write)
             case Refused(reason=Reason.RESTORE_IN_PROGRESS):
                 raise Conflict(_BUSY)
             case Refused(reason=Reason.NO_SUCH_RESTORE):
@@ -146,6 +134,21 @@ def require_keys(key_ids: tuple[str, ...], leadership: Leadership, keyring: Keyr
             )
 
 
-def _present_progress(state: CAState, request_id: str) -> RestoreProgress:
-    record = state.requests.get(request_id)
-    return RestoreProgress(state.index) if record is None else RestoreProgress(record.index, done=True)
+def _present_progress(state: CAState, write: Write) -> RestoreProgress:
+    record = write.record_in(state)
+    return RestoreProgress(state.index) if record is None else _done(state, record)
+
+
+def _done(_state: CAState, record: RequestRecord) -> RestoreProgress:
+    return RestoreProgress(record.index, done=True)
+
+
+def _log_restored(caller: Caller, index: int, *, before: CAState, after: CAState) -> None:
+    _log.info(
+        "the cluster is restored",
+        source=caller.source,
+        request_id=caller.request_id,
+        index=index,
+        tokens_back=sum(each not in before.acl.tokens for each in after.acl.tokens),
+        tokens_gone=sum(each not in after.acl.tokens for each in before.acl.tokens),
+    )

@@ -38,6 +38,7 @@ from caserver.server.authority.grants.claims import Omissions
 from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.leaves.checks import Checker
 from caserver.server.authority.upkeep.forecast import https_certificate, own_https_certificate
+from caserver.server.authority.writes import Write
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
@@ -205,18 +206,26 @@ def assemble(
         certificates=certificates,
         record=audit.changed_by_caller,
     )
-    handlers = {
-        **authority.handlers,
-        **tokens.handlers,
-        **logins.handlers,
-        **hosts.handlers,
-        **cluster_servers.handlers,
-        **recent.handlers,
-        **receipts.handlers,
-        **schedule.handlers,
-        **reach.handlers,
-    }
-    dispatcher = Dispatcher(log, handlers=handlers, gate=gate)
+    dispatcher = Dispatcher(
+        log,
+        handlers={
+            **authority.handlers,
+            **cluster_servers.handlers,
+            **recent.handlers,
+            **receipts.handlers,
+            **schedule.handlers,
+            **reach.handlers,
+        },
+        write_handlers={
+            **authority.write_handlers,
+            **tokens.write_handlers,
+            **logins.write_handlers,
+            **hosts.write_handlers,
+            **cluster_servers.write_handlers,
+        },
+        begin_write=partial(Write, log=audited_log, gate=gate, clock=clock),
+        gate=gate,
+    )
     execute = guard.of_leader(audit.of_leader(dispatcher.execute))
     leader: LeaderClient = leader_type(
         log,

@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import ACL_MODE, MANAGEMENT
 from caserver.server.operations.ca import Removed
-from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, operation
+from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.stored.acl import ACLMode, Policy, ServiceIdentity, Token
 
 
@@ -59,7 +59,7 @@ class PolicyWritten(Answer, frozen=True):
     policy: Policy
 
 
-@operation(None, ACL_TIMEOUT, keep_unknown=True)
+@operation(None, ACL_TIMEOUT, writes=Writes.IDEMPOTENT)
 class OfferACLMode(Request[ModeStored], frozen=True):
     """Turn ACLs on as the settings of a server say, unless a mode is stored; only servers send this."""
 
@@ -68,7 +68,7 @@ class OfferACLMode(Request[ModeStored], frozen=True):
     initial_management_sha256: bytes | UnsetType = UNSET  # level 3
 
 
-@operation(ACL_MODE, ACL_TIMEOUT, keep_unknown=True)
+@operation(ACL_MODE, ACL_TIMEOUT, writes=Writes.ONCE)
 class ChangeACLMode(Request[ModeStored], frozen=True):
     """Turn ACLs on or off."""
 
@@ -76,7 +76,7 @@ class ChangeACLMode(Request[ModeStored], frozen=True):
     default_policy: str  # "allow" or "deny"; empty: keep the stored one, "deny" if there is none
 
 
-@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the bootstrap secret
+@operation(None, ACL_TIMEOUT, writes=Writes.ONCE)  # the handler checks the bootstrap secret
 class BootstrapACL(Request[TokenWritten], frozen=True):
     """Create the first management token, or another one after a reset."""
 
@@ -84,7 +84,7 @@ class BootstrapACL(Request[TokenWritten], frozen=True):
     secret: Secret
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class CreateToken(Request[TokenWritten], frozen=True):
     """Create a token."""
 
@@ -93,7 +93,7 @@ class CreateToken(Request[TokenWritten], frozen=True):
     fields: TokenFields
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class UpdateToken(Request[TokenWritten], frozen=True):
     """Change the description, policies and service identities of a token."""
 
@@ -101,7 +101,7 @@ class UpdateToken(Request[TokenWritten], frozen=True):
     fields: TokenFields
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class CloneToken(Request[TokenWritten], frozen=True):
     """Create a token with the permissions of another one."""
 
@@ -111,14 +111,14 @@ class CloneToken(Request[TokenWritten], frozen=True):
     description: str  # empty: as in the source
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemoveToken(Request[Removed], frozen=True):
     """Delete a token, if it exists."""
 
     accessor_id: str
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class CreatePolicy(Request[PolicyWritten], frozen=True):
     """Create a policy."""
 
@@ -126,7 +126,7 @@ class CreatePolicy(Request[PolicyWritten], frozen=True):
     fields: PolicyFields
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class UpdatePolicy(Request[PolicyWritten], frozen=True):
     """Replace a policy."""
 
@@ -134,7 +134,7 @@ class UpdatePolicy(Request[PolicyWritten], frozen=True):
     fields: PolicyFields
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemovePolicy(Request[Removed], frozen=True):
     """Delete a policy, if it exists."""
 

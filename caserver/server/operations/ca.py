@@ -18,6 +18,7 @@ from caserver.server.operations.request import (
     Failure,
     Request,
     Signs,
+    Writes,
     operation,
 )
 from caserver.server.state.settings.comparison import SettingChange
@@ -61,7 +62,9 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     holder: str | msgspec.UnsetType = msgspec.UNSET  # the client's name in the ledger; level 4
 
 
-@operation(SERVICE_WRITE, DROP_AFTER, signs=Signs.LEAVES)  # checked again for the service of each CSR
+@operation(
+    SERVICE_WRITE, DROP_AFTER, writes=Writes.LEDGER, signs=Signs.LEAVES
+)  # checked again for the service of each CSR
 class SignLeaves(Request[LeavesSigned], frozen=True):
     """Sign the CSRs (PEM) of one client; each can fail on its own."""
 
@@ -92,7 +95,7 @@ class ClientCSR(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=Tru
     terms: Terms | msgspec.UnsetType = msgspec.UNSET
 
 
-@operation(None, DROP_AFTER, signs=Signs.LEAVES)  # the handler checks each client
+@operation(None, DROP_AFTER, writes=Writes.LEDGER, signs=Signs.LEAVES)  # the handler checks each client
 class SignForClients(Request[LeavesSigned], frozen=True):
     """Issue leaves for several clients of a server; each can fail on its own.
 
@@ -167,7 +170,7 @@ class PlannedRequest(Request[Plan], frozen=True, kw_only=True):
     dry_run: bool = False  # only plan
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class ChangeConfiguration(PlannedRequest, frozen=True):
     """Replace the CA configuration, or with ``patch`` only the settings in the body.
 
@@ -186,7 +189,7 @@ class _WithChain(PlannedRequest, frozen=True):
     without_cross_signing: bool = False
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=2)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=2)
 class InstallChain(_WithChain, frozen=True, kw_only=True):
     """Sign leaves with the intermediate that another CA has made of the CSR."""
 
@@ -199,7 +202,7 @@ class CSRMade(Answer, frozen=True):
     csr: str
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=2)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=2)
 class MakeCSR(Request[CSRMade], frozen=True):
     """Return the CSR for an intermediate; create it with a new key if there is none."""
 
@@ -207,31 +210,31 @@ class MakeCSR(Request[CSRMade], frozen=True):
     subject: str | msgspec.UnsetType = msgspec.UNSET  # as typed; it also replaces that of a waiting CSR; level 3
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class RotateRoot(PlannedRequest, frozen=True):
     """Replace the active root by a new one with the same settings."""
 
     without_cross_signing: bool = False
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class RenewIntermediate(PlannedRequest, frozen=True):
     """Replace the intermediate below the same root."""
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class UndoRotation(PlannedRequest, frozen=True):
     """Activate the former root again."""
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class DistrustRoot(PlannedRequest, frozen=True):
     """Erase the compromised key of a root. If the root is active, a new one replaces it."""
 
     root_id: str = ""  # empty: the active root
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class WithdrawRoot(Request[Plan], frozen=True):
     """Remove a rotated-out root from the trust bundle, although leaves may need it."""
 
@@ -239,7 +242,7 @@ class WithdrawRoot(Request[Plan], frozen=True):
     dry_run: bool = False  # only plan
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=3)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=3)
 class ShortenChains(Request[Plan], frozen=True):
     """Take the certificates out of all chains that the withdrawal of a root makes useless. The root stays."""
 
@@ -279,7 +282,7 @@ class RevocationReport(Answer, frozen=True):
     confirmations: Confirmations | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True, level=3)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=3)
 class Revoke(Request[RevocationReport], frozen=True):
     """Begin a revocation or continue the latest one, up to ``step``. It stops after the rotation while holders are behind."""
 
@@ -301,7 +304,7 @@ class DenialChanged(Answer, frozen=True):
     last_expires_at: int | None  # epoch seconds; None if there is no leaf
 
 
-@operation(OPERATOR_WRITE, STEP_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, STEP_TIMEOUT, writes=Writes.ONCE)
 class ChangeDenial(Request[DenialChanged], frozen=True):
     """Deny a service new leaves, or allow them again."""
 
@@ -329,7 +332,7 @@ class CleanupsRead(Answer, frozen=True):
     cleanups: tuple[CleanupDetails, ...]
 
 
-@operation(OPERATOR_READ, READ_TIMEOUT)
+@operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING)
 class ReadCleanups(Request[CleanupsRead], frozen=True):
     """List the pending cleanups."""
 
@@ -352,14 +355,14 @@ class ForecastRead(Answer, frozen=True):
     expiries: tuple[Expiry, ...]
 
 
-@operation(OPERATOR_READ, READ_TIMEOUT)
+@operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING)
 class ReadForecast(Request[ForecastRead], frozen=True):
     """Read the forecast for the CA; ``consistent`` as in ``ReadIndex``."""
 
     consistent: bool = False
 
 
-@operation(None, PEER_TIMEOUT, anywhere=True)
+@operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True)
 class ReadCertificates(Request[ForecastRead], frozen=True):
     """Read when the certificate of a server's HTTPS listeners expires."""
 
@@ -370,7 +373,7 @@ class Removed(Answer, frozen=True):
     index: int
 
 
-@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class AbandonCleanup(Request[Removed], frozen=True):
     """Abandon a pending cleanup; its leftovers stay at the provider."""
 

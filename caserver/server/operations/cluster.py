@@ -13,6 +13,7 @@ from caserver.server.operations.request import (
     STEP_TIMEOUT,
     Answer,
     Request,
+    Writes,
     operation,
 )
 
@@ -25,7 +26,7 @@ class ReadAt(Answer, frozen=True):
     index: int
 
 
-@operation(None, READ_TIMEOUT)
+@operation(None, READ_TIMEOUT, writes=Writes.NOTHING)
 class ReadIndex(Request[ReadAt], frozen=True):
     """Ask which index a read needs; ``consistent`` makes the leader prove its leadership to a quorum first."""
 
@@ -57,7 +58,7 @@ class ServersRead(Answer, frozen=True):
     list_index: int | msgspec.UnsetType = msgspec.UNSET
 
 
-@operation(OPERATOR_READ, READ_TIMEOUT)
+@operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING)
 class ReadServers(Request[ServersRead], frozen=True):
     """Read the health of all servers; ``consistent`` as in ``ReadIndex``."""
 
@@ -70,7 +71,7 @@ class BackupsRead(Answer, frozen=True):
     problems: tuple[tuple[str, str], ...]
 
 
-@operation(None, PEER_TIMEOUT, anywhere=True, level=2)
+@operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)
 class ReadBackups(Request[BackupsRead], frozen=True):
     """Read the health of a server's automatic backups."""
 
@@ -83,7 +84,7 @@ class KeyChecked(Answer, frozen=True):
     may_lead: bool  # neither its clock nor its audit trail would make it hand over
 
 
-@operation(None, STEP_TIMEOUT, anywhere=True, level=3)
+@operation(None, STEP_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=3)
 class CheckKey(Request[KeyChecked], frozen=True):
     """Test a key in the device of a server; without a label, only the device."""
 
@@ -98,7 +99,7 @@ class LeadershipMoved(Answer, frozen=True):
     leader: str
 
 
-@operation(OPERATOR_WRITE, STEP_TIMEOUT)
+@operation(OPERATOR_WRITE, STEP_TIMEOUT, writes=Writes.IDEMPOTENT, keep_unknown=False)
 class TransferLeadership(Request[LeadershipMoved], frozen=True):
     """Transfer leadership to the server ``to``, or to any other server."""
 
@@ -113,7 +114,7 @@ class PeersChanged(Answer, frozen=True):
     waiting: str = ""  # its progress
 
 
-@operation(OPERATOR_WRITE, _LIST_TIMEOUT, keep_unknown=True, level=2)
+@operation(OPERATOR_WRITE, _LIST_TIMEOUT, writes=Writes.IDEMPOTENT, level=2)
 class AddPeer(Request[PeersChanged], frozen=True):
     """Make one attempt to put a running server on the list."""
 
@@ -122,7 +123,7 @@ class AddPeer(Request[PeersChanged], frozen=True):
     port: int
 
 
-@operation(OPERATOR_WRITE, _LIST_TIMEOUT, keep_unknown=True, level=2)
+@operation(OPERATOR_WRITE, _LIST_TIMEOUT, writes=Writes.IDEMPOTENT, level=2)
 class RemovePeer(Request[PeersChanged], frozen=True):
     """Take a server off the list, by name or otherwise by ``host:port``."""
 
@@ -137,7 +138,7 @@ class UpgradeFinished(Answer, frozen=True):
     index: int
 
 
-@operation(OPERATOR_WRITE, STEP_TIMEOUT, keep_unknown=True, level=2)
+@operation(OPERATOR_WRITE, STEP_TIMEOUT, writes=Writes.IDEMPOTENT, level=2)
 class FinishUpgrade(Request[UpgradeFinished], frozen=True):
     """Raise the cluster level to that of the newest release."""
 
@@ -159,7 +160,7 @@ class AuditRead(Answer, frozen=True):
     events: tuple[RecentEvent, ...]
 
 
-@operation(OPERATOR_READ, READ_TIMEOUT)
+@operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING)
 class ReadAudit(Request[AuditRead], frozen=True):
     """Read recent changes and refusals on the leader."""
 
@@ -176,12 +177,12 @@ class RestoreProgress(Answer, frozen=True):
     done: bool = False
 
 
-@operation(MANAGEMENT, READ_TIMEOUT)
+@operation(MANAGEMENT, READ_TIMEOUT, writes=Writes.NOTHING)
 class AdmitRestore(Request[RestoreProgress], frozen=True):
     """Check that a restore may begin, before the snapshot is uploaded."""
 
 
-@operation(MANAGEMENT, STEP_TIMEOUT)
+@operation(MANAGEMENT, STEP_TIMEOUT, writes=Writes.IDEMPOTENT, keep_unknown=False)
 class StageRestore(Request[RestoreProgress], frozen=True):
     """Store one piece of a verified snapshot in the log."""
 
@@ -190,7 +191,7 @@ class StageRestore(Request[RestoreProgress], frozen=True):
     key_ids: tuple[str, ...]  # cluster secrets that the snapshot needs
 
 
-@operation(MANAGEMENT, CHANGE_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, CHANGE_TIMEOUT, writes=Writes.ONCE)
 class CommitRestore(Request[RestoreProgress], frozen=True):
     """Replace the state by the stored pieces."""
 
@@ -198,7 +199,7 @@ class CommitRestore(Request[RestoreProgress], frozen=True):
     digest: str  # of all pieces, by ``state.machine.restore_apply.next_digest``
 
 
-@operation(MANAGEMENT, STEP_TIMEOUT)
+@operation(MANAGEMENT, STEP_TIMEOUT, writes=Writes.IDEMPOTENT, keep_unknown=False)
 class AbortRestore(Request[RestoreProgress], frozen=True):
     """Drop the stored pieces; the answer is ``done`` if they already replaced the state."""
 

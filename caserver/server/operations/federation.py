@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE
-from caserver.server.operations.request import READ_TIMEOUT, STEP_TIMEOUT, Answer, Request, operation
+from caserver.server.operations.request import READ_TIMEOUT, STEP_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.stored.federation import Endpoint
 from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL
 
@@ -19,7 +19,7 @@ class PartnerChanged(Answer, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-@operation(OPERATOR_WRITE, _FETCH_TIMEOUT, keep_unknown=True, level=FEDERATION_LEVEL)
+@operation(OPERATOR_WRITE, _FETCH_TIMEOUT, writes=Writes.ONCE, level=FEDERATION_LEVEL)
 class Federate(Request[PartnerChanged], frozen=True):
     """Fetch the bundle of a trust domain, and add it as a partner if that works."""
 
@@ -31,7 +31,7 @@ class Federate(Request[PartnerChanged], frozen=True):
     replace: bool = False
 
 
-@operation(OPERATOR_WRITE, STEP_TIMEOUT, keep_unknown=True, level=FEDERATION_LEVEL)
+@operation(OPERATOR_WRITE, STEP_TIMEOUT, writes=Writes.ONCE, level=FEDERATION_LEVEL)
 class ChangePartner(Request[PartnerChanged], frozen=True):
     """Name the services that get the bundle of a partner, or remove the partner."""
 
@@ -53,6 +53,6 @@ class PartnersRead(Answer, frozen=True):
     fetched: dict[str, Fetched]  # by trust domain
 
 
-@operation(OPERATOR_READ, READ_TIMEOUT, level=FEDERATION_LEVEL)
+@operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING, level=FEDERATION_LEVEL)
 class ReadPartners(Request[PartnersRead], frozen=True):
     """Ask the leader how its fetches went."""

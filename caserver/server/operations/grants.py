@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from caserver.server.acl.permissions import OPERATOR_WRITE
-from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, operation
+from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.stored.model import ServiceGrant
 
 
@@ -31,7 +31,7 @@ class GrantChanged(Answer, frozen=True):
     warnings: tuple[str, ...]
 
 
-@operation(OPERATOR_WRITE, ACL_TIMEOUT, keep_unknown=True, level=3)
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
 class ChangeGrant(Request[GrantChanged], frozen=True):
     """Change the names or the lifetime of the leaves of a service."""
 
@@ -41,7 +41,7 @@ class ChangeGrant(Request[GrantChanged], frozen=True):
     dry_run: bool = False  # only plan
 
 
-@operation(OPERATOR_WRITE, ACL_TIMEOUT, keep_unknown=True, level=3)
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
 class RenewLeaves(Request[GrantChanged], frozen=True):
     """Make the holders of a service take new keys."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import OPERATOR_WRITE, SERVICE_WRITE
 from caserver.server.operations.ca import DROP_AFTER
-from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Signs, operation
+from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Signs, Writes, operation
 from caserver.server.state.stored.jwt_issuer import Algorithm
 from caserver.server.state.stored.level_numbers import JWT_LEVEL
 
@@ -21,7 +21,9 @@ class JWTSigned(Answer, frozen=True):
     expires_at: int
 
 
-@operation(SERVICE_WRITE, DROP_AFTER, level=JWT_LEVEL, signs=Signs.TOKEN)  # checked again for the service
+@operation(
+    SERVICE_WRITE, DROP_AFTER, writes=Writes.NOTHING, level=JWT_LEVEL, signs=Signs.TOKEN
+)  # checked again for the service
 class SignJWT(Request[JWTSigned], frozen=True):
     """Sign a JWT-SVID."""
 
@@ -37,7 +39,7 @@ class IssuerChanged(Answer, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-@operation(OPERATOR_WRITE, ACL_TIMEOUT, keep_unknown=True, level=JWT_LEVEL)
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=JWT_LEVEL)
 class ChangeIssuer(Request[IssuerChanged], frozen=True):
     """Turn JWT-SVIDs on or off. Settings that are None stay."""
 
@@ -48,7 +50,7 @@ class ChangeIssuer(Request[IssuerChanged], frozen=True):
     rotation_period: int | None = None
 
 
-@operation(OPERATOR_WRITE, ACL_TIMEOUT, keep_unknown=True, level=JWT_LEVEL)
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=JWT_LEVEL)
 class RotateJWTKey(Request[IssuerChanged], frozen=True):
     """Let the next key sign now."""
 

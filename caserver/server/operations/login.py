@@ -9,7 +9,7 @@ from caserver.server.acl.permissions import MANAGEMENT
 from caserver.server.operations.acl import TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
-from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, operation
+from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
 
 
@@ -31,7 +31,7 @@ class HostWritten(Answer, frozen=True):
     host: Host
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
     """Create or replace an auth method; the leader sets its indexes."""
 
@@ -39,35 +39,35 @@ class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
     kind: str  # as the client wrote it; may be empty if the method exists
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemoveAuthMethod(Request[Removed], frozen=True):
     """Delete an auth method, if it exists, with its binding rules and tokens."""
 
     name: str
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class CreateBindingRule(Request[BindingRuleWritten], frozen=True):
     """Create a binding rule."""
 
     rule: BindingRule
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class UpdateBindingRule(Request[BindingRuleWritten], frozen=True):
     """Replace a binding rule. An empty auth method means the present one."""
 
     rule: BindingRule
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemoveBindingRule(Request[Removed], frozen=True):
     """Delete a binding rule, if it exists."""
 
     rule_id: str
 
 
-@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the JWT
+@operation(None, ACL_TIMEOUT, writes=Writes.LOGIN)  # the handler checks the JWT
 class LogIn(Request[TokenWritten], frozen=True):
     """Create a token for the holder of a JWT."""
 
@@ -78,12 +78,12 @@ class LogIn(Request[TokenWritten], frozen=True):
     secret: Secret
 
 
-@operation(None, ACL_TIMEOUT, keep_unknown=True)  # of the caller's own token
+@operation(None, ACL_TIMEOUT, writes=Writes.ONCE)  # of the caller's own token
 class LogOut(Request[Removed], frozen=True):
     """Delete the token of the caller, which came from a login."""
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class CreateJoinToken(Request[HostWritten], frozen=True):
     """Let a host join once, or several hosts, for some services."""
 
@@ -97,7 +97,7 @@ class CreateJoinToken(Request[HostWritten], frozen=True):
     names: Names | UnsetType = UNSET  # level 3
 
 
-@operation(None, ACL_TIMEOUT, keep_unknown=True)  # the handler checks the proof of the host
+@operation(None, ACL_TIMEOUT, writes=Writes.LOGIN)  # the handler checks the proof of the host
 class Join(Request[TokenWritten], frozen=True):
     """Create a token for a host that proves that it has its key."""
 
@@ -107,7 +107,7 @@ class Join(Request[TokenWritten], frozen=True):
     secret: Secret
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True, level=3)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
 class UpdateHost(Request[HostWritten], frozen=True):
     """Change a host or a join token; None keeps a member."""
 
@@ -118,7 +118,7 @@ class UpdateHost(Request[HostWritten], frozen=True):
     names: Names = Names()
 
 
-@operation(MANAGEMENT, ACL_TIMEOUT, keep_unknown=True)
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemoveHost(Request[Removed], frozen=True):
     """Delete a host, if it exists, with its tokens."""
 

@@ -6,7 +6,7 @@ import msgspec
 
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.operations.ca import DROP_AFTER, LeavesSigned, Terms
-from caserver.server.operations.request import Request, Signs, operation
+from caserver.server.operations.request import Request, Signs, Writes, operation
 from caserver.server.state.views.pods import PODS_LEVEL
 
 
@@ -20,7 +20,9 @@ class PodKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     proof: bytes = b""
 
 
-@operation(SERVICE_WRITE, DROP_AFTER, level=PODS_LEVEL, signs=Signs.LEAVES)  # checked again for each service
+@operation(
+    SERVICE_WRITE, DROP_AFTER, writes=Writes.LEDGER, level=PODS_LEVEL, signs=Signs.LEAVES
+)  # checked again for each service
 class SignForPods(Request[LeavesSigned], frozen=True):
     """Sign the keys of pods; each can fail on its own."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from caserver.server.operations.request import PEER_TIMEOUT, Answer, Request, operation
+from caserver.server.operations.request import PEER_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.views.pods import PodReceipt, Signer
 from caserver.server.state.views.receipt import Receipt
 from caserver.server.state.views.reported import Reported
@@ -40,7 +40,7 @@ class ReceiptPage(Answer, frozen=True):
     bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
 
 
-@operation(None, PEER_TIMEOUT, anywhere=True, level=2)
+@operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)
 class ExchangeReceipts(Request[ReceiptPage], frozen=True):
     """Give a page to a server, and get one."""
 

@@ -38,12 +38,27 @@ class Signs(Enum):
     TOKEN = auto()
 
 
+class Writes(Enum):
+    """What an operation changes, and why a repetition of its request does no harm.
+
+    All but the first two are writes: they take the way in ``authority.writes``.
+    """
+
+    NOTHING = auto()
+    LEDGER = auto()  # it only records the leaves that it signs; a repetition wastes serial numbers
+    ONCE = auto()  # the state records the request ID, and a repetition gets the result of the first attempt
+    LOGIN = auto()  # like ONCE, but so frequent that the lease of the leader replaces the barrier
+    IDEMPOTENT = auto()  # the released commands record no request ID; a repetition finds that nothing is left to do
+
+
 class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
     """How the servers treat one type of request."""
 
     answer: type[AnswerT]
     permission: Permission | None  # of the caller; None: everybody may
     timeout: float  # seconds for one attempt
+    writes: Writes
+    is_write: bool  # follows from ``writes``
     keep_unknown: bool  # report an unknown outcome even if a retry is refused: the first attempt may be the cause
     anywhere: bool  # every server executes it, not only the leader
     level: int  # of the cluster; below it the request is refused
@@ -68,16 +83,23 @@ def operation(
     permission: Permission | None,
     timeout: float,
     *,
-    keep_unknown: bool = False,
+    writes: Writes,
+    keep_unknown: bool = True,
     anywhere: bool = False,
     level: int = FIRST_LEVEL,
     signs: Signs | None = None,
 ) -> Callable[[type[RequestT]], type[RequestT]]:
-    """Declare a request class as an operation; the arguments are the members of ``Operation``."""
+    """Declare a request class as an operation; the arguments are the members of ``Operation``.
+
+    ``writes`` has no default, so that no write is taken for a read. ``keep_unknown`` applies only to writes.
+    """
+    is_write = writes not in {Writes.NOTHING, Writes.LEDGER}
 
     def declare(request: type[RequestT]) -> type[RequestT]:
         (answer,) = get_args(request.__orig_bases__[0])  # type: ignore[attr-defined]  # Request[answer]
-        request.operation = Operation(answer, permission, timeout, keep_unknown, anywhere, level, signs)
+        request.operation = Operation(
+            answer, permission, timeout, writes, is_write, is_write and keep_unknown, anywhere, level, signs
+        )
         return request
 
     return declare

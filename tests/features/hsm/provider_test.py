@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import InlineWorkers
 from caserver.common.text.fields import Secret
-from caserver.errors import Conflict, InvalidConfig, ProviderUnavailable
+from caserver.errors import Conflict, InvalidConfig, PermissionDenied, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.pki.keys import pkcs8_pem
 from caserver.server.acl.permissions import Caller
@@ -33,9 +33,11 @@ from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.device_keys import keys_in_use, with_released_keys
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
-from caserver.server.state.stored.commands import RestoreChunk, RestoreCommit
+from caserver.server.state.stored.acl import ACLMode
+from caserver.server.state.stored.commands import ACLInitialize, RestoreChunk, RestoreCommit
 from caserver.server.state.views.key_change import KeyHistory
 from caserver.server.state.views.restore_report import restore_report
+from tests.testkit.builders.acl_states import MANAGEMENT
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.formats import parse_initial, parse_update
 from tests.testkit.doubles.external import FakeVault
@@ -335,6 +337,22 @@ async def test_signatures_that_have_begun_get_ten_seconds(lab):
     await lab.node.change(DistrustRoot(root_id=""))
 
     assert [len(await lab.keys_after(seconds)) for seconds in (9, 2)] == [2, 1]
+
+
+async def test_a_caller_that_loses_its_permission_while_the_device_makes_a_key_leaves_no_key():
+    log, initial = FakeLog(), parse_initial("pkcs11", {"cluster_id": CLUSTER_ID})
+
+    def turn_acls_on(job):
+        if isinstance(job, Create) and log.state.active_root is not None:
+            log.commit(ACLInitialize(0, ACLMode(enabled=True, default_allow=False), MANAGEMENT, None))
+
+    module = MemoryModule(MemoryToken(), after=turn_acls_on)
+    async with running(server(log, module, ManualClock(), initial=initial)) as node:
+        lab = Lab(node, module)
+        with pytest.raises(PermissionDenied):
+            await lab.csr()
+
+        assert (await lab.keys_after(), bool(node.state.pending_key)) == ({lab.label}, False)
 
 
 async def test_the_cleanup_in_a_backup_destroys_no_key_in_use(lab):

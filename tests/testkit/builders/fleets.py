@@ -24,7 +24,7 @@ from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
-from tests.testkit.rigs.assembled import agent_settings, assembled
+from tests.testkit.rigs.assembled import agent_settings, assembled, write_unchecked
 from tests.testkit.rigs.nodes import KEYRING
 
 
@@ -52,7 +52,7 @@ class Leader:
 
     async def ask(self, request: Request[Any]) -> Any:
         """Run the handler of a request, without the check of the permission."""
-        return await self.server.dispatcher._handlers[type(request)](Caller(request_id=uuid4().hex), request)
+        return await write_unchecked(self.server, Caller(request_id=uuid4().hex), request)
 
 
 async def leader_with(fill: Callable[[ACLState, int], ACLState]) -> Leader:

@@ -10,12 +10,15 @@ from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, InlineWorkers, Workers
 from caserver.server.acl.bootstrap_secret import BootstrapSecret
+from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents.agent import Reloaded
+from caserver.server.authority.writes import Write
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.assembly import Server, assemble
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node.to_leader import Hop
+from caserver.server.operations.request import Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.ports import Providers
 from caserver.server.state.log import Log, Raft
@@ -74,3 +77,14 @@ def assembled(
         reload=reload,
         **options,
     )
+
+
+class _OpenGate:
+    def refusal(self, _caller: Caller, _permission: object) -> None:
+        return None
+
+
+async def write_unchecked(server: Server, caller: Caller, request: Request[Any]) -> Any:
+    """Run the handler of a write, without any check of the permission."""
+    write = Write(caller, request, log=server.node.log, gate=cast("Any", _OpenGate()), clock=server.node.clock)
+    return await server.dispatcher._write_handlers[type(request)](write, request)

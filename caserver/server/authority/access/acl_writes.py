@@ -1,12 +1,13 @@
-"""Writes everything about access control: the leader decides, and the log applies each request once.
+"""The part that all writes about access control share: limits, the wait of routine logins, and the answer.
 
-A write is one command with the request ID of its caller, so that a retry finds the effect of the first attempt. If another
-write changes the same thing first, apply refuses the command and the leader decides again.
+A write is one command, and takes the way in ``authority.writes``. If another write changes the same thing first, apply
+refuses the command and the leader decides again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import structlog
@@ -17,18 +18,19 @@ from caserver.server.acl.gate import Gate
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.gathering import Gathering, host_that_can_wait
 from caserver.server.authority.access.limits import admitted
+from caserver.server.authority.writes import Attempt, DecideAgain, Write
 from caserver.server.operations.acl import ModeStored, PolicyWritten, TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import AuthMethodWritten, BindingRuleWritten, HostWritten
 from caserver.server.operations.request import Answer, Request
-from caserver.server.state.log import Log, submit
+from caserver.server.state.log import Log
 from caserver.server.state.stored.acl import ACLState, Policy
 from caserver.server.state.stored.commands import ACLCommand
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
-from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.results import Applied, Reason
+from caserver.server.state.stored.model import CAState, RequestRecord
+from caserver.server.state.stored.results import Refused
 
-ROUNDS = 3  # decisions on one request while other writes change the same thing
+_CONTENDED = "other requests changed the same token or policy several times; read it and try again"
 
 _log = structlog.get_logger("caserver.authority.acl_writes")
 
@@ -58,17 +60,22 @@ class ACLWrites:
         """Epoch seconds, by the clock that ends tokens."""
         return int(self._gate.now())
 
-    async def manage(self, decide: Decide, caller: Caller, request: Request[Any]) -> Answer:
+    async def manage(self, decide: Decide, write: Write, request: Request[Any]) -> Answer:
         """Do a write that needs ACLs to be on."""
-        if not self._gate.mode.enabled:
-            raise ACLDisabled
-        return await self.write(decide, caller, request)
+        return await self.write(decide, write, request, needs_acls=True)
 
-    async def write(self, decide: Decide, caller: Caller, request: Request[Any]) -> Answer:
+    async def write(self, decide: Decide, write: Write, request: Request[Any], *, needs_acls: bool = False) -> Answer:
         """Decide and propose, until the command is applied or refused for good."""
-        self.require_key()
-        answer = await self._commit(decide, caller, request)
-        _log.info("ACL write", operation=type(request).__name__, source=caller.source, subject=_subject(answer))
+
+        async def require_ready() -> None:
+            if needs_acls and not self._gate.mode.enabled:
+                raise ACLDisabled
+            self.require_key()
+
+        answer = await write.once(
+            partial(self._commit, decide, write, request), repeated=partial(_answer_of, request), prepare=require_ready
+        )
+        _log.info("ACL write", operation=type(request).__name__, source=write.caller.source, subject=_subject(answer))
         return answer
 
     def require_key(self) -> None:
@@ -76,42 +83,41 @@ class ACLWrites:
         if self._log.state.sealed_hmac_key is None:
             raise NotInitialized("the cluster is not initialized yet, so it stores no tokens; is Connect enabled?")
 
-    async def _commit(self, decide: Decide, caller: Caller, request: Request[Any]) -> Answer:
-        for _ in range(ROUNDS):
-            state = self._log.state
-            if caller.request_id in state.requests:
-                return _answer_of(state, caller, request)
-            decision = decide(state, caller, request)
-            if isinstance(decision, Removed):
-                await self._log.barrier()  # without a commit, only this proves that the state is not stale
-                decision = decide(self._log.state, caller, request)
-            if isinstance(decision, Removed):
-                return decision
-            host = host_that_can_wait(state.acl, decision)
-            if earlier := self._gathering.login_of(host):
-                await earlier.wait()
-                continue
-            added = admitted(self._log.state.acl, decision, self._pending)
-            self._pending += added
-            try:
-                async with self._gathering.commit(host):
-                    result = await submit(self._log, decision)
-            except CommitUnknown:
-                await self._log.barrier()
-                if caller.request_id not in self._log.state.requests:
-                    raise
-                return _answer_of(self._log.state, caller, request)
-            finally:
-                self._pending -= added
-            if isinstance(result, Applied) or result.reason is Reason.DUPLICATE_REQUEST:
-                return _answer_of(self._log.state, caller, request)
+    async def _commit(self, decide: Decide, write: Write, request: Request[Any], attempt: Attempt) -> Answer:
+        decision = decide(attempt.state, attempt.caller, request)
+        if isinstance(decision, Removed):
+            return decision
+        host = host_that_can_wait(attempt.state.acl, decision)
+        if earlier := self._gathering.login_of(host):
+            await earlier.wait()
+            raise DecideAgain(_CONTENDED)
+        added = admitted(self._log.state.acl, decision, self._pending)
+        self._pending += added
+        try:
+            async with self._gathering.commit(host):
+                result = await attempt.submit(decision)
+        except CommitUnknown:
+            await self._log.barrier()
+            if (answer := self._applied(write, request)) is None:
+                raise
+            return answer
+        finally:
+            self._pending -= added
+        if (answer := self._applied(write, request)) is not None:
+            return answer
+        if isinstance(result, Refused):
             _log.debug("ACL write decided again", reason=result.reason, detail=result.detail)
-        raise Conflict("other requests changed the same token or policy several times; read it and try again")
+        raise DecideAgain(_CONTENDED)
+
+    def _applied(self, write: Write, request: Request[Any]) -> Answer | None:
+        """Return the answer if the request has taken effect, by this attempt or by another one."""
+        state = self._log.state
+        record = write.record_in(state)
+        return None if record is None else _answer_of(request, state, record)
 
 
-def _answer_of(state: CAState, caller: Caller, request: Request[Any]) -> Answer:
+def _answer_of(request: Request[Any], state: CAState, record: RequestRecord) -> Answer:
     """Answer to an already applied request, with the token or policy as it is now."""
-    record = state.requests[caller.request_id]
     kind: Any = request.operation.answer
     if kind is Removed:
         return Removed(record.index)

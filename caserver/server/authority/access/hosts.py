@@ -24,12 +24,12 @@ from caserver.server.authority.access.limits import SIZE_NEAR, surplus
 from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.grants.claims import with_claims
+from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.acl import TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
 from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from caserver.server.operations.request import Answer
-from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log, submit
 from caserver.server.state.machine.join_groups import member_of
 from caserver.server.state.machine.removals import key_conflict
@@ -58,7 +58,7 @@ class Hosts:
         self._writes = writes
         self._guard = guard
         self._told: set[bytes] = set()  # join tokens whose sender was told that it needs a new key
-        self.handlers: Handlers = {
+        self.write_handlers: WriteHandlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
             Join: self._join,
             UpdateHost: partial(writes.manage, self._update),
@@ -110,13 +110,15 @@ class Hosts:
             self._guard.require()  # the clock decides whether a former owner still has a name
         return with_claims(state, host, names, self._writes.now)
 
-    async def _join(self, caller: Caller, request: Join) -> Answer:
-        answer = await self._writes.manage(self._token_of_proof, caller, request)
+    async def _join(self, write: Write, request: Join) -> Answer:
+        answer = await self._writes.manage(self._token_of_proof, write, request)
         if isinstance(answer, TokenWritten) and (oldest := surplus(self._log.state.acl, answer.token.subject)):
-            command = DeleteToken(f"{caller.request_id} surplus", self._writes.now, oldest.accessor_id)
-            with suppress(Unavailable):  # the host needs its answer, and the token expires anyway
-                await submit(self._log, command)
+            await self._delete_surplus(oldest, f"{write.caller.request_id} surplus")
         return answer
+
+    async def _delete_surplus(self, token: Token, request_id: str) -> None:
+        with suppress(Unavailable):  # the host needs its answer, and the token expires anyway
+            await submit(self._log, DeleteToken(request_id, self._writes.now, token.accessor_id))
 
     def _token_of_proof(self, state: CAState, caller: Caller, request: Join) -> ACLCommand:
         now = self._writes.now

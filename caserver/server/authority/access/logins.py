@@ -32,6 +32,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.access.key_sets import LOGINS_LEVEL, KeySets
 from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
+from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import (
     CreateBindingRule,
@@ -43,7 +44,6 @@ from caserver.server.operations.login import (
     UpdateBindingRule,
 )
 from caserver.server.operations.request import Answer
-from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import (
@@ -75,7 +75,7 @@ class Logins:
         self._hasher = hasher
         self._writes = writes
         self._key_sets = key_sets
-        self.handlers: Handlers = {
+        self.write_handlers: WriteHandlers = {
             PutAuthMethod: partial(writes.manage, self._put_method),
             RemoveAuthMethod: partial(writes.manage, self._remove_method),
             CreateBindingRule: partial(writes.manage, self._create_rule),
@@ -149,12 +149,12 @@ class Logins:
 
     # -- login and logout
 
-    async def _log_in(self, caller: Caller, request: LogIn) -> Answer:
+    async def _log_in(self, write: Write, request: LogIn) -> Answer:
         method = self._log.state.acl.auth_method(request.auth_method)
         if method is not None and method.config.jwks_url:
             with suppress(NotVerified):  # refused below
                 await self._key_sets.look_for(method.config, key_id(_jwt(request)))
-        return await self._writes.manage(self._token_of_jwt, caller, request)
+        return await self._writes.manage(self._token_of_jwt, write, request)
 
     def _token_of_jwt(self, state: CAState, caller: Caller, request: LogIn) -> ACLCommand:
         now, description = self._writes.now, "token created via login"

@@ -25,6 +25,7 @@ from caserver.server.acl.gate import SHA256_LEVEL, UNKNOWN_TOKEN, Gate, TokenHas
 from caserver.server.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.authority.access.acl_writes import ACLWrites
+from caserver.server.authority.writes import Attempt, Submit, Write, WriteHandlers
 from caserver.server.config.acl_settings import ALLOW, DENY, ACLSettings
 from caserver.server.operations.acl import (
     BootstrapACL,
@@ -43,7 +44,6 @@ from caserver.server.operations.acl import (
 )
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.request import Answer
-from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log, submit
 from caserver.server.state.machine.removals import may_create_initial
 from caserver.server.state.stored.acl import (
@@ -126,7 +126,7 @@ class Tokens:
         self._writes = writes
         self._entropy = entropy
         self._workers = workers  # parse rules: that can take as long as a heartbeat
-        self.handlers: Handlers = {
+        self.write_handlers: WriteHandlers = {
             OfferACLMode: self._offer_mode,
             ChangeACLMode: partial(writes.write, self._set_mode),
             BootstrapACL: self._bootstrap,
@@ -146,9 +146,10 @@ class Tokens:
         """
         mode, settings = self._gate.mode, self._settings()
         if mode.enabled:
-            await self._initialize(mode, settings.initial_management or settings.initial_management_sha256)
+            initial = settings.initial_management or settings.initial_management_sha256
+            await self._initialize(partial(submit, self._log), mode, initial)
 
-    async def _initialize(self, mode: ACLMode | None, initial: Secret | bytes | None) -> None:
+    async def _initialize(self, propose: Submit, mode: ACLMode | None, initial: Secret | bytes | None) -> None:
         grants = await self._workers.run(parse_rules, MANAGEMENT_RULES)
         management = Policy(
             id=MANAGEMENT_ID,
@@ -159,7 +160,7 @@ class Tokens:
             datacenters=(),
         )
         command = ACLInitialize(self._writes.now, mode, management, self._initial(self._log.state, initial))
-        result = await submit(self._log, command)
+        result = await propose(command)
         if isinstance(result, Applied):
             acl = self._log.state.acl
             _log.info("ACLs initialized", mode=str(acl.mode or "not set"), tokens=len(acl.tokens))
@@ -187,12 +188,15 @@ class Tokens:
 
     # -- the mode
 
-    async def _offer_mode(self, _caller: Caller, request: OfferACLMode) -> ModeStored:
+    async def _offer_mode(self, write: Write, request: OfferACLMode) -> ModeStored:
         """Store the mode of another server's settings, unless a mode is stored."""
+        return await write.each_time(partial(self._store_offer, request))
+
+    async def _store_offer(self, request: OfferACLMode, attempt: Attempt) -> ModeStored:
         self._writes.require_key()
-        if self._log.state.acl.mode is None:
+        if attempt.state.acl.mode is None:
             initial = request.initial_management or request.initial_management_sha256 or None
-            await self._initialize(ACLMode(True, request.default_allow), initial)
+            await self._initialize(attempt.submit, ACLMode(True, request.default_allow), initial)
         return ModeStored(self._gate.mode, self._log.state.acl.index)
 
     def _set_mode(self, state: CAState, caller: Caller, request: ChangeACLMode) -> ACLCommand:
@@ -204,14 +208,23 @@ class Tokens:
 
     # -- tokens
 
-    async def _bootstrap(self, caller: Caller, request: BootstrapACL) -> Answer:
-        state, secret = self._log.state, self._secret
-        if MANAGEMENT_ID not in state.acl.policies and secret is not None and secret.is_shown(state, caller.token):
-            await self._initialize(None, None)  # ACLs were never on
+    async def _bootstrap(self, write: Write, request: BootstrapACL) -> Answer:
+        if MANAGEMENT_ID not in self._log.state.acl.policies:  # ACLs were never on
+            await write.each_time(self._create_builtins)
         try:
-            return await self._writes.write(self._bootstrap_token, caller, request)
+            return await self._writes.write(self._bootstrap_token, write, request)
         except PermissionDenied as refusal:  # log guesses of the bootstrap secret
-            raise recorded(self._gate, refusal, caller, MANAGEMENT, operation="BootstrapACL") from None
+            raise recorded(self._gate, refusal, write.caller, MANAGEMENT, operation="BootstrapACL") from None
+
+    async def _create_builtins(self, attempt: Attempt) -> None:
+        """Create the built-in token and policy, but only for a caller with the bootstrap secret."""
+        state, secret = attempt.state, self._secret
+        if (
+            MANAGEMENT_ID not in state.acl.policies
+            and secret is not None
+            and secret.is_shown(state, attempt.caller.token)
+        ):
+            await self._initialize(attempt.submit, None, None)
 
     def _bootstrap_token(self, state: CAState, caller: Caller, request: BootstrapACL) -> ACLCommand:
         if not self._gate.mode.enabled and (self._secret is None or caller.token is None):
@@ -337,11 +350,11 @@ class Tokens:
     # -- policies
 
     async def _write_policy(
-        self, decide: Callable[..., ACLCommand], caller: Caller, request: CreatePolicy | UpdatePolicy
+        self, decide: Callable[..., ACLCommand], write: Write, request: CreatePolicy | UpdatePolicy
     ) -> Answer:
         _check_policy(request.fields)
         grants = await self._workers.run(parse_rules, request.fields.rules)
-        return await self._writes.manage(partial(decide, grants), caller, request)
+        return await self._writes.manage(partial(decide, grants), write, request)
 
     def _create_policy(
         self, grants: tuple[Grant, ...], state: CAState, caller: Caller, request: CreatePolicy

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 import structlog
 from msgspec.structs import replace
@@ -14,18 +15,16 @@ from caserver.pki.certificates import load_certificate, named_domains, public_ke
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import read_file
-from caserver.server.acl.gate import Gate, admit
-from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, check_endpoint, stored
 from caserver.server.authority.federation.refresh import expires_at
+from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
-from caserver.server.operations.table import Handlers
-from caserver.server.state.log import Log, commit_once
+from caserver.server.state.log import Log
 from caserver.server.state.machine.federation_apply import partner_named, partners_of
 from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
 from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, RequestRecord
 
 _AFTER_REMOVAL = (
     "open connections stay open, so restart the services that the partner may have called",
@@ -38,25 +37,22 @@ _log = structlog.get_logger("caserver.authority.federation")
 class Partners:
     """Executes the requests of operators. A retry has no second effect."""
 
-    def __init__(
-        self, log: Log, *, gate: Gate, guard: ClockGuard, download: Download, clock: Clock, entropy: Entropy
-    ) -> None:
-        self._log, self._gate, self._download, self._clock, self._entropy = log, gate, download, clock, entropy
+    def __init__(self, log: Log, *, guard: ClockGuard, download: Download, clock: Clock, entropy: Entropy) -> None:
+        self._log, self._download, self._clock, self._entropy = log, download, clock, entropy
         self._guard = guard  # hosts order additions and removals by their times
-        self.handlers: Handlers = {Federate: self._add, ChangePartner: self._change}
+        self.write_handlers: WriteHandlers = {
+            Federate: lambda write, request: write.once(partial(self._add, request), repeated=_repeated),
+            ChangePartner: lambda write, request: write.once(partial(self._change, request), repeated=_repeated),
+        }
 
-    async def _add(self, caller: Caller, request: Federate) -> PartnerChanged:
-        await self._log.barrier()
-        state = self._log.state
-        if (done := state.requests.get(caller.request_id)) is not None:
-            return PartnerChanged(done.index)
+    async def _add(self, request: Federate, attempt: Attempt) -> PartnerChanged:
+        state = attempt.state
         present = _replaced(state, request)
         partner = await self._fetched(_wanted(request, present), state)
-        admit(self._gate, caller, request.operation.permission, operation="Federate")  # again, after the wait
         self._guard.require()
         now = epoch_seconds(self._clock)
-        command = AddPartner(caller.request_id, now, _added_at(present), partner, request.services is None)
-        index = await self._commit(caller, command, "added")
+        command = AddPartner(attempt.caller.request_id, now, _added_at(present), partner, request.services is None)
+        index = await _commit(attempt, command, "added")
         return PartnerChanged(index, tuple(_warnings(state, partner, now)))
 
     async def _fetched(self, partner: Partner, state: CAState) -> Partner:
@@ -65,35 +61,37 @@ class Partners:
             return partner
         fetcher = Fetcher(self._download, clock=self._clock, entropy=self._entropy)
         try:
-            taken = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state)
+            result = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state)
         except FetchFailed as exc:
             leader = self._log.leadership.node
             raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
-        if taken.fault:
-            raise InvalidRequest(f"nothing has changed, because {printable(taken.fault)}")
-        return replace(partner, bundle=taken.bundle, remote=taken.remote)
+        if result.fault:
+            raise InvalidRequest(f"nothing has changed, because {printable(result.fault)}")
+        return replace(partner, bundle=result.bundle, remote=result.remote)
 
-    async def _change(self, caller: Caller, request: ChangePartner) -> PartnerChanged:
-        await self._log.barrier()
-        state, domain = self._log.state, request.trust_domain
-        if (done := state.requests.get(caller.request_id)) is not None:
-            return PartnerChanged(done.index)
+    async def _change(self, request: ChangePartner, attempt: Attempt) -> PartnerChanged:
+        state, domain = attempt.state, request.trust_domain
         if (present := partner_named(state, domain)) is None:
             known = [each.trust_domain for each in partners_of(state)]
             others = f"partners are: {first_few(known)}" if known else "there is none"
             raise NotFound(f'there is no partner "{printable(domain[:255])}"; {others}')
         now = present.added_at if self._guard.fault() else epoch_seconds(self._clock)  # a removal cannot wait
-        head = caller.request_id, now, present.added_at, domain
+        head = attempt.caller.request_id, now, present.added_at, domain
         services = None if request.services is None else _checked(request.services)
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
-        index = await self._commit(caller, command, "removed" if services is None else "changed")
+        index = await _commit(attempt, command, "removed" if services is None else "changed")
         has_lost = set(present.services) - set(services or ())
         return PartnerChanged(index, tuple(each.format(domain) for each in _AFTER_REMOVAL if has_lost))
 
-    async def _commit(self, caller: Caller, command: PartnerCommand, event: str) -> int:
-        index = await commit_once(self._log, command)
-        _log.warning(f"partner {event}", partner=command.trust_domain, source=caller.source, index=index)
-        return index
+
+async def _commit(attempt: Attempt, command: PartnerCommand, event: str) -> int:
+    index = await attempt.commit_once(command)
+    _log.warning(f"partner {event}", partner=command.trust_domain, source=attempt.caller.source, index=index)
+    return index
+
+
+def _repeated(_state: CAState, record: RequestRecord) -> PartnerChanged:
+    return PartnerChanged(record.index)
 
 
 def _replaced(state: CAState, request: Federate) -> Partner | None:

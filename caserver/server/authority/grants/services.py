@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from math import ceil
 
 from caserver.common.environment import Clock, epoch_seconds
@@ -10,15 +11,14 @@ from caserver.common.text.quoting import first_few, last_argument
 from caserver.errors import Conflict, InvalidRequest
 from caserver.pki.certificates import format_time
 from caserver.pki.spiffe import check_service_name
-from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.grants.claims import service_claims, sharing_warnings
+from caserver.server.authority.writes import Attempt, DecideAgain, Write
 from caserver.server.operations.grants import ChangeGrant, GrantChanged, RenewLeaves
-from caserver.server.state.log import Log, submit
 from caserver.server.state.machine.claims import NO_GRANT, grants_of
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.commands import RenewService, SetServiceGrant
-from caserver.server.state.stored.model import CAState, ServiceGrant
+from caserver.server.state.stored.model import CAState, RequestRecord, ServiceGrant
 from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import remaining
 from caserver.server.state.views.hosts import host_title
@@ -27,7 +27,6 @@ from caserver.server.state.views.pods import PodLeaves, PodWait
 from caserver.server.state.views.reissue import renew_window
 
 SERVICES_MAX = 5000  # with a grant
-_ROUNDS = 3  # decisions on one request while others change the same grant
 _NOTICE = 25  # seconds until an agent reads the roots again, which announce the change
 _LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS = 45, 10  # percent of its life that a leaf has left at its renewal, at least
 
@@ -38,40 +37,36 @@ class ServiceGrants:
     """Sets names and lifetimes for services, and has their keys replaced."""
 
     def __init__(
-        self, log: Log, *, reissued: Callable[[CAState], int], pod_leaves: PodLeaves, clock: Clock, guard: ClockGuard
+        self, *, reissued: Callable[[CAState], int], pod_leaves: PodLeaves, clock: Clock, guard: ClockGuard
     ) -> None:
-        self._log = log
         self._reissued = reissued
         self._pod_leaves = pod_leaves
         self._clock = clock
         self._guard = guard
 
-    async def change(self, caller: Caller, request: _Request) -> GrantChanged:
+    async def change(self, write: Write, request: _Request) -> GrantChanged:
         """Plan or make a change; a retry has no second effect."""
         check_service_name(request.service)
-        await self._log.barrier()
-        for _ in range(_ROUNDS):
-            state, now = self._log.state, epoch_seconds(self._clock)
-            grant = former = grants_of(state).services.get(request.service, NO_GRANT)
-            if caller.request_id in state.requests:
-                return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
-            _refuse_pattern(state, request.service, now)
-            command: RenewService | SetServiceGrant = RenewService(caller.request_id, now, request.service)
-            if isinstance(request, ChangeGrant):
-                if request.names.is_given:
-                    self._guard.require()  # the clock decides whether a former owner still has a name
-                grant = _wanted(state, request, former, now)
-                command = SetServiceGrant(caller.request_id, now, request.service, former, grant)
-                if grant == former:
-                    return GrantChanged(state.index, grant, ("Nothing changes.",), ())
-            texts = (
-                tuple(self._effects(state, request.service, former, grant)),
-                tuple(_warnings(state, request, former, grant, now)),
-            )
-            result = Applied(state.index) if request.dry_run else await submit(self._log, command)
-            if isinstance(result, Applied):
-                return GrantChanged(result.index, grant, *texts)
-        raise Conflict("other requests changed the same grant several times; try again")
+        return await write.once(partial(self._decide, request), repeated=partial(_repeated, request.service))
+
+    async def _decide(self, request: _Request, attempt: Attempt) -> GrantChanged:
+        state, request_id, now = attempt.state, attempt.caller.request_id, epoch_seconds(self._clock)
+        grant = former = grants_of(state).services.get(request.service, NO_GRANT)
+        _refuse_pattern(state, request.service, now)
+        command: RenewService | SetServiceGrant = RenewService(request_id, now, request.service)
+        if isinstance(request, ChangeGrant):
+            if request.names.is_given:
+                self._guard.require()  # the clock decides whether a former owner still has a name
+            grant = _wanted(state, request, former, now)
+            command = SetServiceGrant(request_id, now, request.service, former, grant)
+            if grant == former:
+                return GrantChanged(state.index, grant, ("Nothing changes.",), ())
+        effects = tuple(self._effects(state, request.service, former, grant))
+        warnings = tuple(_warnings(state, request, former, grant, now))
+        result = Applied(state.index) if request.dry_run else await attempt.submit(command)
+        if not isinstance(result, Applied):
+            raise DecideAgain("other requests changed the same grant several times; try again")
+        return GrantChanged(result.index, grant, effects, warnings)
 
     def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
         within, longest = ceil(renew_window(state, self._reissued(state))) + _NOTICE, settings_of(state).leaf_ttl
@@ -80,6 +75,11 @@ class ServiceGrants:
         yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()
         if grant.ttl != former.ttl:
             yield _outage_text(grant.ttl or longest)
+
+
+def _repeated(service: str, state: CAState, _record: RequestRecord) -> GrantChanged:
+    grant = grants_of(state).services.get(service, NO_GRANT)
+    return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
 
 
 def _refuse_pattern(state: CAState, service: str, now: int) -> None:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from urllib.parse import urlsplit
 
 import structlog
@@ -18,12 +19,11 @@ from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitiali
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.server.acl.auth_methods import is_safe_url
-from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import NONCE_BYTES
 from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.writes import Attempt, Write, WriteHandlers
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.jwts import ChangeIssuer, IssuerChanged, RotateJWTKey
-from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, commit_once
 from caserver.server.state.settings.comparison import short_duration
@@ -83,7 +83,7 @@ class JWTKeys:
         self._log, self._keyring, self._guard = log, keyring, guard
         self._clock, self._entropy, self._workers = clock, entropy, workers
         self._turn = asyncio.Lock()
-        self.handlers: Handlers = {ChangeIssuer: self._change, RotateJWTKey: self._rotate}
+        self.write_handlers: WriteHandlers = {ChangeIssuer: self._change, RotateJWTKey: self._rotate}
 
     async def run(self) -> None:
         """Take each step that is due until the term ends, which cancels this."""
@@ -104,16 +104,25 @@ class JWTKeys:
             issuer, now = self._log.state.jwt, epoch_seconds(self._clock)
             if not issuer or issuer.settings is None:
                 return
+            commit = partial(commit_once, self._log)
             if not issuer.keys or issuer.keys[-1].algorithm != issuer.settings.algorithm:
-                await self._add(issuer, issuer.settings.algorithm, rotates=False)
+                await self._add(commit, issuer, issuer.settings.algorithm, rotates=False)
             elif (rotation_at(issuer, now) or 0) <= now and self._guard.is_proven():
-                await self._add(issuer, issuer.settings.algorithm, rotates=True)
+                await self._add(commit, issuer, issuer.settings.algorithm, rotates=True)
 
-    async def _add(self, issuer: JWTIssuer, algorithm: Algorithm, *, rotates: bool, request_id: str = "") -> int:
+    async def _add(
+        self,
+        commit: Callable[[AddJWTKeys], Awaitable[int]],
+        issuer: JWTIssuer,
+        algorithm: Algorithm,
+        *,
+        rotates: bool,
+        request_id: str = "",
+    ) -> int:
         at = epoch_seconds(self._clock)
         keys = tuple([await self._new_key(algorithm, at) for _ in range(1 if issuer.keys else 2)])
         command = AddJWTKeys(request_id or keys[0].public.id, at, issuer.index, keys, rotates)
-        index = await commit_once(self._log, command)
+        index = await commit(command)
         _log.info("JWT key rotated" if rotates else "JWT key published", next_key=keys[-1].public.id, index=index)
         return index
 
@@ -124,37 +133,40 @@ class JWTKeys:
         sealed = self._keyring.seal(pkcs8_pem(key).reveal().encode(), purpose=key_purpose(public.id), nonce=nonce)
         return SigningKey(public, algorithm, sealed, at)
 
-    async def _change(self, caller: Caller, request: ChangeIssuer) -> IssuerChanged:
-        await self._log.barrier()
-        state, warnings = self._log.state, tuple[str, ...]()
+    async def _change(self, write: Write, request: ChangeIssuer) -> IssuerChanged:
+        warnings: tuple[str, ...] = await write.once(partial(self._configure, request), repeated=lambda *_: ())
+        await self._step()  # as ``run`` would in a moment, so that the keys exist when the caller has the answer
+        return IssuerChanged(self._log.state.index, warnings)
+
+    async def _configure(self, request: ChangeIssuer, attempt: Attempt) -> tuple[str, ...]:
+        """Store the settings, and return the warnings."""
+        state, caller = attempt.state, attempt.caller
         if state.active_root is None:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
         former = state.jwt.settings if state.jwt else None
         settings = _wanted(former or JWTSettings(), request) if request.enabled else None
-        if settings != former and caller.request_id not in state.requests:
-            await commit_once(
-                self._log, SetJWTSettings(caller.request_id, epoch_seconds(self._clock), former, settings)
-            )
-            _log.warning("JWT-SVIDs configured" if settings else "JWT-SVIDs turned off", source=caller.source)
-            warnings = tuple(_warnings(state, former, settings))
-        await self._step()
-        return IssuerChanged(self._log.state.index, warnings)
+        if settings == former:
+            return ()
+        await attempt.commit_once(SetJWTSettings(caller.request_id, epoch_seconds(self._clock), former, settings))
+        _log.warning("JWT-SVIDs configured" if settings else "JWT-SVIDs turned off", source=caller.source)
+        return tuple(_warnings(state, former, settings))
 
-    async def _rotate(self, caller: Caller, request: RotateJWTKey) -> IssuerChanged:
-        await self._log.barrier()
-        async with self._turn:
-            state = self._log.state
-            if (done := state.requests.get(caller.request_id)) is not None:
-                return IssuerChanged(done.index)
-            if not state.jwt or state.jwt.settings is None:
-                raise Conflict(OFF)
-            if not state.jwt.keys:
-                raise NotInitialized("the keys for JWT-SVIDs are not made yet; try again in a moment")
-            self._guard.require()
-            if (left := unpublished_for(state.jwt, epoch_seconds(self._clock))) and not request.force:
-                raise Conflict(f"verifiers may lack the next key for {left} s more; wait, or add -force")
-            algorithm = state.jwt.settings.algorithm
-            return IssuerChanged(await self._add(state.jwt, algorithm, rotates=True, request_id=caller.request_id))
+    async def _rotate(self, write: Write, request: RotateJWTKey) -> IssuerChanged:
+        decide = partial(self._rotate_now, request)
+        return IssuerChanged(await write.once(decide, repeated=lambda _, record: record.index, turn=self._turn))
+
+    async def _rotate_now(self, request: RotateJWTKey, attempt: Attempt) -> int:
+        issuer, request_id = attempt.state.jwt, attempt.caller.request_id
+        if not issuer or issuer.settings is None:
+            raise Conflict(OFF)
+        if not issuer.keys:
+            raise NotInitialized("the keys for JWT-SVIDs are not made yet; try again in a moment")
+        self._guard.require()
+        if (left := unpublished_for(issuer, epoch_seconds(self._clock))) and not request.force:
+            raise Conflict(f"verifiers may lack the next key for {left} s more; wait, or add -force")
+        return await self._add(
+            attempt.commit_once, issuer, issuer.settings.algorithm, rotates=True, request_id=request_id
+        )
 
 
 def _wanted(former: JWTSettings, request: ChangeIssuer) -> JWTSettings:

@@ -7,14 +7,16 @@ cache.
 
 from __future__ import annotations
 
+from functools import partial
+
 import structlog
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import Conflict, NotFound
 from caserver.pki.spiffe import check_service_name
-from caserver.server.acl.permissions import Caller
+from caserver.server.authority.writes import Attempt, Write
 from caserver.server.operations.ca import ChangeDenial, DenialChanged
-from caserver.server.state.log import Log, submit
+from caserver.server.state.log import Log
 from caserver.server.state.stored.commands import SetDenied
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Refused
@@ -30,16 +32,18 @@ class Denials:
         self._log = log
         self._clock = clock
 
-    async def change(self, caller: Caller, request: ChangeDenial) -> DenialChanged:
+    async def change(self, write: Write, request: ChangeDenial) -> DenialChanged:
         """Deny a service new leaves or allow them again; a retry has no second effect.
 
         NotFound if a service to allow is not denied.
         """
         check_service_name(request.service)
-        await self._log.barrier()
-        state = self._log.state
-        if (done := state.requests.get(caller.request_id)) is not None:
-            return self._answer(request, done.index)
+        return await write.once(
+            partial(self._decide, request), repeated=lambda _, record: self._answer(request, record.index)
+        )
+
+    async def _decide(self, request: ChangeDenial, attempt: Attempt) -> DenialChanged:
+        state, caller = attempt.state, attempt.caller
         if not request.denied and request.service not in state.denied:
             raise NotFound(f'the service "{request.service}" is not denied; {_denied(state)}')
         if request.dry_run:
@@ -47,7 +51,7 @@ class Denials:
         command = SetDenied(
             request_id=caller.request_id, at=epoch_seconds(self._clock), service=request.service, denied=request.denied
         )
-        match await submit(self._log, command):
+        match await attempt.submit(command):
             case Applied(index=index):
                 text = "service denied new leaves" if request.denied else "service allowed new leaves"
                 _log.warning(text, service=request.service, source=caller.source, index=index)

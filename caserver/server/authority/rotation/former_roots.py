@@ -6,7 +6,7 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -18,14 +18,14 @@ from caserver.common.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
 from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import named
-from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys, open_root_key
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
 from caserver.server.authority.rotation.returning_root import way_to_return
+from caserver.server.authority.writes import Attempt, Write
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, submit
+from caserver.server.state.log import Log
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.settings.config_reader import SHARED_KEYS
@@ -34,7 +34,7 @@ from caserver.server.state.stored import commands
 from caserver.server.state.stored.commands import DropLinks, PruneRoots
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
-from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBatch
+from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBatch, RequestRecord
 from caserver.server.state.stored.results import Applied, Refused
 from caserver.server.state.views.evidence import Timing, weigh
 from caserver.server.state.views.holders import AFTER_RESTORE, Census
@@ -159,14 +159,11 @@ class FormerRoots:
         self._census = census
         self._clock = clock
 
-    async def change(self, caller: Caller, request: RootRequest, *, admit: Callable[[], None]) -> Plan:
-        """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible.
-
-        ``admit`` checks the caller's permission again after the wait for other tasks.
-        """
+    async def change(self, write: Write, request: RootRequest) -> Plan:
+        """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible."""
         if isinstance(request, ShortenChains) and not request.dry_run:
             await self._await_partners(request.root_id)
-        return await self._tasks.run(partial(self._change, caller, request, admit))
+        return await write.once(partial(self._change, request), repeated=_repeated, turn=self._tasks)
 
     async def _await_partners(self, root_id: str) -> None:
         """Give partners the time to fetch a root that is only seconds old; RateLimited if that is too long for a request.
@@ -185,19 +182,16 @@ class FormerRoots:
             left = min(CONFIRMED_WITHIN, CONFIRMED_WITHIN - age)
             await wait_at_most(self._clock, max(0, left), self._log.changed(_is_confirmed, False))
 
-    async def _change(self, caller: Caller, request: RootRequest, admit: Callable[[], None]) -> Plan:
-        state = self._log.state
-        if (done := state.requests.get(caller.request_id)) is not None:
-            return Plan(Effect.STORE, 0, "an earlier attempt of this request made the change", index=done.index)
-        admit()
+    async def _change(self, request: RootRequest, attempt: Attempt) -> Plan:
+        state = attempt.state
         try:
-            plan, command = _decide(state, request, caller.request_id, epoch_seconds(self._clock))
+            plan, command = _decide(state, request, attempt.caller.request_id, epoch_seconds(self._clock))
         except InvalidConfig as exc:
             if request.dry_run:
                 return Plan.refused(exc)
             raise
         if not request.dry_run and plan.effect is not Effect.NOTHING:  # before the census, which may wait for a server
-            plan = replace(plan, index=await self._commit(caller, request, command))
+            plan = replace(plan, index=await _commit(attempt, request, command))
         if isinstance(command, PruneRoots):
             losses = _losses(state, census := await self._census(state), command.root_ids, command.at)
             is_stolen = any(each.distrusted_at is not None for each in state.roots if each.id in command.root_ids)
@@ -205,13 +199,18 @@ class FormerRoots:
             plan = replace(plan, warnings=(*losses, *plan.warnings))
         return plan
 
-    async def _commit(self, caller: Caller, request: RootRequest, command: commands.Command) -> int:
-        match await submit(self._log, command):
-            case Applied(index=index):
-                _log.warning(_DONE[type(request)], root_id=request.root_id, source=caller.source, index=index)
-                return index
-            case Refused(reason=reason, detail=detail):
-                raise Conflict(f"{reason}: {detail}; try again in a moment")
+
+async def _commit(attempt: Attempt, request: RootRequest, command: commands.Command) -> int:
+    match await attempt.submit(command):
+        case Applied(index=index):
+            _log.warning(_DONE[type(request)], root_id=request.root_id, source=attempt.caller.source, index=index)
+            return index
+        case Refused(reason=reason, detail=detail):
+            raise Conflict(f"{reason}: {detail}; try again in a moment")
+
+
+def _repeated(_state: CAState, record: RequestRecord) -> Plan:
+    return Plan(Effect.STORE, 0, "an earlier attempt of this request made the change", index=record.index)
 
 
 def _is_confirmed(state: CAState, _leadership: Leadership) -> bool:

@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import ceil
 
 import structlog
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.common.backoff import Backoff
@@ -28,6 +29,7 @@ from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import TakeCensus, pods_ending_with
 from caserver.server.authority.rotation.revocation_progress import Verdict, judge
 from caserver.server.authority.rotation.rotation import Rotation
+from caserver.server.authority.writes import Attempt, Submit, Write
 from caserver.server.operations.ca import (
     Confirmations,
     DistrustRoot,
@@ -55,7 +57,7 @@ _SHOWN_MAX = 64  # characters of an unknown name
 _LOOK_EVERY = (2.0, 30.0)  # seconds until the first and the last look at an open revocation
 
 Step = RotateRoot | DistrustRoot | ShortenChains | WithdrawRoot
-TakeStep = Callable[[Caller, Step], Awaitable[Plan]]
+TakeStep = Callable[[Write, Step], Awaitable[Plan]]
 
 _log = structlog.get_logger("caserver.authority.revocation")
 
@@ -103,46 +105,53 @@ class Revocations:
                 with suppress(CaserverError):  # the next look tries again
                     async with self._turn:
                         if not self._guard.fault() and _awaits_only_holders(self._log.state, self._log.leadership):
-                            await self._end(await self._report(self._log.state, Revoke(None)))
+                            report = await self._report(self._log.state, Revoke(None))
+                            await self._end(partial(submit, self._log), report)
 
-    async def revoke(self, caller: Caller, request: Revoke) -> RevocationReport:
+    async def revoke(self, write: Write, request: Revoke) -> RevocationReport:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
-        async with self._turn:
-            await self._log.barrier()
-            # The time decides which leaves are live. Not Unavailable: a caller would retry until the guard accepts the jump.
-            if fault := self._guard.fault():
-                raise Conflict(
-                    f"{fault}\nServices may still accept stolen leaves; when the clock is right, repeat the command"
-                )
-            if self._log.state.change is not None and not request.dry_run:
-                await self._rotation.resume()
-            before = self._log.state
-            _require_files(before, request.delivered or ())
-            command = self._beginning(before, caller, request)
-            if request.dry_run:
-                report = await self._plan(caller, begin_revocation(before, command)[0] if command else before, request)
-            else:
-                await self._begin(caller, command)
-                report = await self._continue(caller, request, before)
+        decide, prepare = partial(self._revoke, write, request), partial(self._prepare, request)
+        return await write.each_time(decide, turn=self._turn, prepare=prepare)
+
+    async def _prepare(self, request: Revoke) -> None:
+        # The time decides which leaves are live. Not Unavailable: a caller would retry until the guard accepts the jump.
+        if fault := self._guard.fault():
+            raise Conflict(
+                f"{fault}\nServices may still accept stolen leaves; when the clock is right, repeat the command"
+            )
+        if self._log.state.change is not None and not request.dry_run:
+            await self._rotation.resume()
+
+    async def _revoke(self, write: Write, request: Revoke, attempt: Attempt) -> RevocationReport:
+        before = attempt.state
+        is_repeated = write.record_in(before) is not None
+        _require_files(before, request.delivered or ())
+        command = self._beginning(before, attempt.caller, request, is_repeated=is_repeated)
+        if request.dry_run:
+            report = await self._plan(write, begin_revocation(before, command)[0] if command else before, request)
+        else:
+            await _begin(attempt, command)
+            report = await self._continue(write, attempt, request)
         stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
         if stolen is None:
             return report
         steps, warnings = _first_steps(before, stolen) if command else [], plans.other_ways(before, stolen)
-        if command is None and is_unfinished(before) and caller.request_id not in before.requests:
+        if command is None and is_unfinished(before) and not is_repeated:
             warnings.insert(0, plans.REPEATED)
         return replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
 
-    def _beginning(self, state: CAState, caller: Caller, request: Revoke) -> BeginRevocation | None:
+    def _beginning(
+        self, state: CAState, caller: Caller, request: Revoke, *, is_repeated: bool
+    ) -> BeginRevocation | None:
         """Return the command that begins the revocation; None if the request continues one."""
         if state.active_root is None:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
-        if request.stolen is None or caller.request_id in state.requests:
+        if request.stolen is None or is_repeated:
             if not state.revocation:
                 raise InvalidRequest("there is no revocation to continue; name a host, a token or a service")
             return None
-        deletes = request.stolen.kind in {"host", "token"}
-        admit(self._gate, caller, request.operation.permission, operation="Revoke")  # again, after the wait
-        admit(self._gate, caller, MANAGEMENT if deletes else None, operation="Revoke")
+        if request.stolen.kind in {"host", "token"}:  # the command deletes it
+            admit(self._gate, caller, MANAGEMENT, operation="Revoke")
         now = epoch_seconds(self._clock)
         if (stolen := plans.newly_stolen(state, request.stolen, now)) is None:
             return None
@@ -151,19 +160,13 @@ class Revocations:
         root_ids = plans.roots_to_revoke(state, stolen, now, leave_root=request.leave_root)
         return BeginRevocation(caller.request_id, now, state.roots_index, stolen, root_ids)
 
-    async def _begin(self, caller: Caller, command: BeginRevocation | None) -> None:
-        if command is None:
-            return
-        if isinstance(result := await submit(self._log, command), Refused):
-            raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
-        _log.warning("revocation began", stolen=str(command.stolen), source=caller.source, index=result.index)
-
-    async def _plan(self, caller: Caller, state: CAState, request: Revoke) -> RevocationReport:
+    async def _plan(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
         gone = plans.roots_to_go(state, epoch_seconds(self._clock))
         changes, steps, warnings = _changes(state, gone), list[str](), list[str]()
         for change in changes:
-            plan = await self._take(caller, replace(change, dry_run=True))
+            dry_run = replace(change, dry_run=True)
+            plan = await self._take(write.step(dry_run, write.caller.request_id), dry_run)
             if plan.faults and change is changes[0]:  # a later change may need this one
                 raise InvalidRequest(f"the revocation would stop before its end: {'; '.join(plan.faults)}")
             steps.append(_described(state, change, plan))
@@ -174,10 +177,10 @@ class Revocations:
         report = replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
         return replace(report, reissue_left=0) if changes else report
 
-    async def _continue(self, caller: Caller, request: Revoke, before: CAState) -> RevocationReport:
-        steps, warnings = list[str](), list[str]()
+    async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
+        before, steps, warnings = attempt.state, list[str](), list[str]()
         while changes := _changes(self._log.state, self._gone()):
-            plan = await self._step(caller, changes[0], steps)
+            plan = await self._step(write, changes[0], steps)
             warnings += plan.warnings if isinstance(changes[0], RotateRoot) else ()
 
         async def look() -> RevocationReport:
@@ -190,23 +193,23 @@ class Revocations:
         if request.step is not RevocationStep.ROTATE and report.may_withdraw and self._gone():
             index = self._log.state.roots_index
             for root in self._gone():
-                await self._step(caller, ShortenChains(root.id), [])
+                await self._step(write, ShortenChains(root.id), [])
             report = report if self._log.state.roots_index == index else await look()
             if request.step is RevocationStep.WITHDRAW and report.may_withdraw:
                 while gone := self._gone():
-                    await self._step(caller, WithdrawRoot(gone[0].id), [])
+                    await self._step(write, WithdrawRoot(gone[0].id), [])
                 steps += map(_removal, report.root_ids)
                 report = replace(await look(), unknown=report.unknown)  # the ledger has dropped those leaves
-        report = await self._end(report)
+        report = await self._end(attempt.submit, report)
         return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
 
-    async def _end(self, report: RevocationReport) -> RevocationReport:
+    async def _end(self, propose: Submit, report: RevocationReport) -> RevocationReport:
         """End the revocation if its roots are withdrawn, and no holder is left to wait for."""
         state = self._log.state
         if not (state.revocation and report.root_ids and report.may_withdraw) or revoked_roots(state):
             return report
         if state.level >= EndRevocation.level:
-            await submit(self._log, EndRevocation(epoch_seconds(self._clock)))
+            await propose(EndRevocation(epoch_seconds(self._clock)))
         else:
             self._ended = state.revocation
         _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
@@ -215,11 +218,11 @@ class Revocations:
     def _gone(self) -> list[CARoot]:
         return plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
 
-    async def _step(self, caller: Caller, step: Step, steps: list[str]) -> Plan:
+    async def _step(self, write: Write, step: Step, steps: list[str]) -> Plan:
         """Take a step under a request ID of its own, and add its description to ``steps``."""
         state = self._log.state
         try:
-            plan = await self._take(replace(caller, request_id=f"{caller.request_id} {state.index}"), step)
+            plan = await self._take(write.step(step, f"{write.caller.request_id} {state.index}"), step)
         except (Unavailable, PermissionDenied):
             raise
         except CaserverError as exc:
@@ -229,39 +232,51 @@ class Revocations:
 
     async def _report(self, state: CAState, request: Revoke) -> RevocationReport:
         """Return how far the holders are. After the withdrawal, the report has the withdrawn roots until ``_end``."""
-        revocation, now = state.revocation, epoch_seconds(self._clock)
+        now = epoch_seconds(self._clock)
         gone = plans.roots_to_go(state, now)
-        going = tuple(root.id for root in gone) or (revocation.root_ids if revocation else ())
-        has_ended = not gone and revocation and (revocation.is_open is False or revocation == self._ended)
-        report = RevocationReport(
-            stolen=tuple(map(str, revocation.stolen if revocation else ())),
-            root_ids=() if has_ended else going,
-            steps=(),
-            warnings=tuple(plans.limits(state, self._gate.mode)),
-            valid_until=revocation.valid_until if revocation and revocation.valid_until else None,
-        )
+        going = _going(state, gone)
+        has_ended = not gone and self._is_closed(state.revocation)
+        report = _bare_report(state, () if has_ended else going, tuple(plans.limits(state, self._gate.mode)))
         if not going:
             return report
+
         timing = Timing.of(state, now, self._window(state), waited=self._waited())
-        census, has_reports = await self._census(state, always=True), takes_reports(state, self._log.leadership)
-        # A server of an earlier release cannot pass on that a file was delivered.
-        partners = [each.trust_domain for each in partners_of(state)]
-        delivered = (request.delivered or ()) if has_reports and not has_ended else partners
+        census = await self._census(state, always=True)
+        has_reports = takes_reports(state, self._log.leadership)
+        if has_reports and not has_ended:
+            delivered: Sequence[str] = request.delivered or ()
+        else:  # a server of an earlier release cannot pass on that a file was delivered, so no partner is waited for
+            delivered = [each.trust_domain for each in partners_of(state)]
         verdict = judge(state, census, going, timing, force=request.force, delivered=delivered)
-        behind, leaves = verdict.evidence.behind, self._pod_leaves(state)
-        pods = pods_ending_with(state, leaves, going, now)
+
+        # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
+        are_roots_ready = not _changes(state, gone)
+        may_withdraw = has_ended or (verdict.may_go_on and are_roots_ready)
+
+        pod_leaves = self._pod_leaves(state)
+        pods = pods_ending_with(state, pod_leaves, going, now)
+        warnings = [*report.warnings, *plans.blind_spots(verdict, census, going)]
+        if pod_leaves:
+            warnings.append(OLD_ROOTS)
+        behind = verdict.evidence.behind
         return replace(
             report,
-            warnings=(*report.warnings, *plans.blind_spots(verdict, census, going), *([OLD_ROOTS] if leaves else [])),
+            warnings=tuple(warnings),
             pod_seconds=pods.seconds if gone else 0,
             pod_advice=pods.lines(),
-            may_withdraw=bool(has_ended) or (verdict.may_go_on and not _changes(state, gone)),
+            may_withdraw=may_withdraw,
             reissue_left=verdict.seconds_left,
             holders_behind=len(behind),
             behind=tuple((each.service, each.holder) for each in behind[:NAMED_MAX]),
             unknown=verdict.unknown,
             confirmations=_confirmations(verdict, now) if has_reports else UNSET,
         )
+
+    def _is_closed(self, revocation: Revocation | UnsetType) -> bool:
+        """Whether the state, or below level 4 this leader, has recorded the end of the revocation."""
+        if not revocation:
+            return False
+        return revocation.is_open is False or revocation == self._ended
 
     def _window(self, state: CAState) -> float:
         """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a step."""
@@ -279,8 +294,31 @@ class Revocations:
         return now - self._step_seen[1]
 
 
+async def _begin(attempt: Attempt, command: BeginRevocation | None) -> None:
+    if command is None:
+        return
+    if isinstance(result := await attempt.submit(command), Refused):
+        raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
+    _log.warning("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
+
+
 def _awaits_only_holders(state: CAState, _leadership: Leadership) -> bool:
     return is_unfinished(state) and not revoked_roots(state)
+
+
+def _going(state: CAState, gone: Sequence[CARoot]) -> tuple[RootID, ...]:
+    """Return the roots that holders must drop: those that are still listed, or otherwise those that were withdrawn."""
+    if gone:
+        return tuple(root.id for root in gone)
+    return state.revocation.root_ids if state.revocation else ()
+
+
+def _bare_report(state: CAState, root_ids: tuple[RootID, ...], warnings: tuple[str, ...]) -> RevocationReport:
+    """Return a report without evidence about holders."""
+    if not state.revocation:
+        return RevocationReport(stolen=(), root_ids=root_ids, steps=(), warnings=warnings, valid_until=None)
+    stolen, valid_until = tuple(map(str, state.revocation.stolen)), state.revocation.valid_until or None
+    return RevocationReport(stolen=stolen, root_ids=root_ids, steps=(), warnings=warnings, valid_until=valid_until)
 
 
 def _root_ids(state: CAState) -> list[RootID]:

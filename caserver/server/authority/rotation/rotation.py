@@ -41,6 +41,7 @@ from caserver.server.authority.rotation.intent import AnyChange, Intent, read_in
 from caserver.server.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
 from caserver.server.authority.rotation.preparation import Preparation, PreparedChange, without_old_key
 from caserver.server.authority.rotation.root_change import completed_root_change, with_pods
+from caserver.server.authority.writes import Attempt, Submit, Write
 from caserver.server.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Inspection
@@ -99,16 +100,20 @@ class Rotation:
         self._clock = clock
         self._entropy = entropy
 
-    async def change(self, request: AnyChange, request_id: str, *, admit: Callable[[], None]) -> Plan:
+    async def change(self, write: Write, request: AnyChange) -> Plan:
         """Plan a change and carry it out; with ``dry_run``, only return the plan.
 
-        ``admit`` checks the caller's permission again after the wait for earlier changes. After InvalidConfig and
-        Conflict nothing has changed. After CommitUnknown, repeat the call with the same request ID: it returns the result,
-        or completes the change.
+        After InvalidConfig and Conflict nothing has changed. After CommitUnknown, repeat the call with the same request ID:
+        it returns the result, or completes the change. An announced change no longer depends on the caller's permission.
         """
         if request.dry_run:
-            return await self._tasks.run(partial(self._foresee, request, admit))
-        return await self._tasks.run(partial(self._change, request, request_id, admit))
+            return await write.each_time(partial(self._foresee, request), turn=self._tasks)
+        return await write.once(
+            lambda attempt: self._change(attempt.submit, attempt.state, request, attempt.caller.request_id),
+            repeated=self._earlier_result,
+            turn=self._tasks,
+            prepare=self._complete_announced_change,
+        )
 
     async def resume(self) -> None:
         """Complete the change that a former leader announced, if any. Then create the first root, unless there is one."""
@@ -119,13 +124,16 @@ class Rotation:
         configuration = self._log.state.configuration
         if configuration is None or self._tasks.busy:
             return False
-        await self.change(request(cas=configuration.modify_index), self._new_id(), admit=lambda: None)
+        await self._tasks.run(partial(self._replace, request(cas=configuration.modify_index), self._new_id()))
         return True
 
-    async def _foresee(self, request: AnyChange, admit: Callable[[], None]) -> Plan:
+    async def _replace(self, request: RenewIntermediate | RotateRoot, request_id: str) -> None:
+        await self._complete_announced_change()
+        await self._change(partial(submit, self._log), self._log.state, request, request_id)
+
+    async def _foresee(self, request: AnyChange, attempt: Attempt) -> Plan:
         """Return the plan without writing anything. What would refuse the change is a fault of the plan."""
-        admit()
-        state = self._log.state
+        state = attempt.state
         if state.change is not None:
             raise Conflict("another change of the CA is in progress; try again in a moment")
         try:
@@ -133,21 +141,15 @@ class Rotation:
         except (InvalidConfig, ProviderRefused, ProviderUnavailable) as exc:
             return Plan.refused(exc, state.configuration_index)
 
-    async def _change(self, request: AnyChange, request_id: str, admit: Callable[[], None]) -> Plan:
-        await self._complete_announced_change()
-        state = self._log.state
-        earlier = self._earlier_result(state, request_id)
-        if earlier is not None:
-            return earlier
-        admit()
+    async def _change(self, propose: Submit, state: CAState, request: AnyChange, request_id: str) -> Plan:
         planned = await self._plan_request(state, request)
         match planned.plan.effect:
             case Effect.NOTHING:
                 return replace(planned.plan, index=planned.expect_index)
             case Effect.STORE:
-                return await self._store(planned, request_id)
+                return await self._store(propose, planned, request_id)
             case Effect.RENEW | Effect.ROTATE:
-                return await self._carry_out(planned, request_id, force=request.force)
+                return await self._carry_out(propose, planned, request_id, force=request.force)
             case _:
                 assert_never(planned.plan.effect)
 
@@ -156,7 +158,8 @@ class Rotation:
         state = self._log.state
         if state.active_root is None:
             stored = self._stored(state)
-            await self._carry_out(await self._plan(state, Intent(stored), stored), self._new_id(), force=False)
+            planned = await self._plan(state, Intent(stored), stored)
+            await self._carry_out(partial(submit, self._log), planned, self._new_id(), force=False)
 
     async def _complete_announced_change(self) -> None:
         """Complete the change that a former leader announced. If it fails, it is aborted and the old root stays."""
@@ -235,7 +238,7 @@ class Rotation:
         provider = self._keys.provider(wanted, root, state)
         return await self._tasks.at_provider(provider.inspect())
 
-    async def _store(self, planned: PlannedChange, request_id: str) -> Plan:
+    async def _store(self, propose: Submit, planned: PlannedChange, request_id: str) -> Plan:
         command = SetConfiguration(
             request_id=request_id,
             at=epoch_seconds(self._clock),
@@ -243,11 +246,11 @@ class Rotation:
             expect_epoch=planned.expect_epoch,
             configuration=self._sealed(planned),
         )
-        index = await self._commit(command)
+        index = await self._commit(propose, command)
         _log.info("CA provider config updated", index=index, warnings=planned.plan.warnings)
         return replace(planned.plan, index=index, modify_index=index)
 
-    async def _carry_out(self, planned: PlannedChange, request_id: str, *, force: bool) -> Plan:
+    async def _carry_out(self, propose: Submit, planned: PlannedChange, request_id: str, *, force: bool) -> Plan:
         plan = planned.plan
         _log.info("CA change planned", request_id=request_id, effect=plan.effect, warnings=plan.warnings)
         begin = BeginChange(
@@ -263,7 +266,7 @@ class Rotation:
         )
         if planned.intent.readmits:
             begin = BeginReturn(**asdict(begin), readmits=planned.intent.readmits)
-        await self._commit(begin)
+        await self._commit(propose, begin)
         change = self._log.state.change
         if change is None or change.request_id != request_id:
             raise CommitUnknown(f"{_UNKNOWN}: another leader has taken over the change")
@@ -293,11 +296,8 @@ class Rotation:
             rotation = rotation and with_pods(rotation, PodWait.of(self._pod_leaves(state), now))
         return replace(plan, index=index, modify_index=state.configuration_index, rotation=rotation)
 
-    def _earlier_result(self, state: CAState, request_id: str) -> Plan | None:
+    def _earlier_result(self, state: CAState, record: RequestRecord) -> Plan:
         """Return the first result of a repeated request, or raise its first error."""
-        record = state.requests.get(request_id)
-        if record is None:
-            return None
         if record.result.startswith(_ABORTED):
             kind, _, reason = record.result.removeprefix(_ABORTED).partition(": ")
             raise from_kind(kind.strip() or ProviderRefused.__name__, reason)
@@ -313,7 +313,7 @@ class Rotation:
         try:
             prepared = await self._tasks.at_provider(self._preparation.prepare(self._log.state, change))
             self._guard.require()
-            index = await self._commit(prepared.command)
+            index = await self._commit(partial(submit, self._log), prepared.command)
         except (CommitFailed, CommitUnknown) as exc:
             # The change stays announced: a retry of the request or the next leader completes it.
             raise CommitUnknown(f"{_UNKNOWN}: {exc.detail}") from exc
@@ -345,10 +345,10 @@ class Rotation:
         except (CommitFailed, CommitUnknown) as exc:
             raise CommitUnknown(f"{_UNKNOWN}: {reason}; aborting the change failed: {exc.detail}") from error
 
-    async def _commit(self, command: _Step) -> Index:
+    async def _commit(self, propose: Submit, command: _Step) -> Index:
         """Commit a command once, even if its first answer was lost. CommitFailed: not committed. Conflict: refused."""
         try:
-            result = await submit(self._log, command)
+            result = await propose(command)
         except CommitUnknown as exc:
             return await self._find_effect(command, exc.detail)
         match result:

@@ -5,7 +5,6 @@ The signature may take weeks, so the key waits in the state or in the device, ap
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -15,23 +14,22 @@ from msgspec import UNSET
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError, Conflict, NotFound, NotInitialized
+from caserver.errors import CaserverError, Conflict, NotFound, NotInitialized, PermissionDenied
 from caserver.pki.certificates import load_certificate, make_intermediate_csr
 from caserver.pki.keys import load_private_key, pkcs8_pem, public_key_der
 from caserver.pki.subjects import read_subject
-from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import NONCE_BYTES, CAKeys, open_pending_key
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.key_reach import KeyReach
+from caserver.server.authority.writes import Attempt, Write
 from caserver.server.operations.ca import CSRMade, MakeCSR
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import OpenKey
-from caserver.server.state.log import Log, commit
 from caserver.server.state.machine.device_keys import new_key_name
 from caserver.server.state.machine.sealing import PENDING_KEY_PURPOSE
 from caserver.server.state.stored.commands import SetCSR, SetPendingKey
-from caserver.server.state.stored.model import CAState, KeyName, PendingKey
+from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RequestRecord
 from caserver.server.state.stored.sealed import Sealed
 from caserver.server.state.views.lineage import lineage
 
@@ -43,7 +41,6 @@ class SigningRequest:
 
     def __init__(
         self,
-        log: Log,
         *,
         tasks: ExclusiveTasks,
         keys: CAKeys,
@@ -52,39 +49,44 @@ class SigningRequest:
         entropy: Entropy,
         workers: Workers,
     ) -> None:
-        self._log = log
         self._tasks = tasks
         self._keys, self._reach = keys, reach
         self._clock, self._entropy, self._workers = clock, entropy, workers
 
-    async def change(self, caller: Caller, request: MakeCSR, *, admit: Callable[[], None]) -> CSRMade:
-        """Return the CSR, or discard it; NotFound if there is none to discard.
+    async def change(self, write: Write, request: MakeCSR) -> CSRMade:
+        """Return the CSR, or discard it; NotFound if there is none to discard."""
+        decide = partial(self._change, request)
+        return await write.once(decide, repeated=partial(_repeated, write, request), turn=self._tasks)
 
-        ``admit`` checks the caller's permission again after the wait for other tasks.
-        """
-        return await self._tasks.run(partial(self._change, caller, request, admit))
-
-    async def _change(self, caller: Caller, request: MakeCSR, admit: Callable[[], None]) -> CSRMade:
-        state = self._log.state
-        if request.discard and caller.request_id in state.requests:
-            return CSRMade("")
-        admit()
-        if caller.request_id in state.requests and not state.pending_key:
-            raise NotFound("the CSR of an earlier attempt of this request was used or discarded; ask for a new one")
+    async def _change(self, request: MakeCSR, attempt: Attempt) -> CSRMade:
+        state = attempt.state
         if request.discard and not state.pending_key:
             raise NotFound("there is no CSR: it was used, discarded or never made")
         subject = None if request.subject is UNSET else read_subject(request.subject)
-        if state.pending_key and not request.discard:
+        if request.discard:
+            await attempt.commit(SetPendingKey(attempt.caller.request_id, epoch_seconds(self._clock), None))
+            _log.info("CSR discarded", source=attempt.caller.source)
+            return CSRMade("")
+        if state.pending_key:
             _require_right_place(state, state.pending_key)
-            if subject is None or caller.request_id in state.requests:
+            if subject is None:
                 return CSRMade(state.pending_key.csr)
-            return await self._rename(caller, state, state.pending_key, subject)
-        key = None if request.discard else await self._new_key(state, subject or _present_subject(state))
-        await commit(self._log, SetPendingKey(caller.request_id, epoch_seconds(self._clock), key))
-        _log.info("CSR discarded" if key is None else "CSR created", source=caller.source)
-        return CSRMade("" if key is None else key.csr)
+            return await self._rename(attempt, state.pending_key, subject)
+        return await self._create(attempt, subject or _present_subject(state))
 
-    async def _rename(self, caller: Caller, state: CAState, pending: PendingKey, subject: x509.Name) -> CSRMade:
+    async def _create(self, attempt: Attempt, subject: x509.Name | None) -> CSRMade:
+        key = await self._new_key(attempt.state, subject)
+        try:
+            await attempt.commit(SetPendingKey(attempt.caller.request_id, epoch_seconds(self._clock), key))
+        except PermissionDenied:  # nothing was proposed, so no cleanup would ever find the key
+            if key.key_name:
+                await self._destroy(key.key_name)
+            raise
+        _log.info("CSR created", source=attempt.caller.source)
+        return CSRMade(key.csr)
+
+    async def _rename(self, attempt: Attempt, pending: PendingKey, subject: x509.Name) -> CSRMade:
+        state, caller = attempt.state, attempt.caller
         if pending.key_name:
             signer = self._keys.device(pending.key_name).key(pending.key_name.label, pending.public_key)
         else:
@@ -93,7 +95,7 @@ class SigningRequest:
         csr = await self._csr(state, signer, subject)
         if _subject_of(csr) == _subject_of(pending.csr):  # a device gives another signature each time
             return CSRMade(pending.csr)
-        await commit(self._log, SetCSR(caller.request_id, epoch_seconds(self._clock), pending.public_key, csr))
+        await attempt.commit(SetCSR(caller.request_id, epoch_seconds(self._clock), pending.public_key, csr))
         _log.info("subject of the CSR changed", source=caller.source)
         return CSRMade(csr)
 
@@ -122,15 +124,28 @@ class SigningRequest:
                 _log.warning("the key of the CSR may be missing on a server", warning=warning)
             return PendingKey(Sealed(b""), public_key, await self._csr(state, signer, subject), name)
         except CaserverError:
-            with suppress(CaserverError):
-                await self._tasks.at_provider(device.destroy(name))
+            await self._destroy(name)
             raise
+
+    async def _destroy(self, name: KeyName) -> None:
+        with suppress(CaserverError):
+            await self._tasks.at_provider(self._keys.device(name).destroy(name))
 
     async def _csr(self, state: CAState, signer: OpenKey, subject: x509.Name | None) -> str:
         domain, cluster = state.trust_domain or "", state.cluster_id or ""
         return await signer.use(
             partial(make_intermediate_csr, signer.key, trust_domain=domain, cluster_id=cluster, subject=subject)
         )
+
+
+def _repeated(write: Write, request: MakeCSR, state: CAState, _record: RequestRecord) -> CSRMade:
+    if request.discard:
+        return CSRMade("")
+    write.admit()  # the present CSR may be that of a later request
+    if not state.pending_key:
+        raise NotFound("the CSR of an earlier attempt of this request was used or discarded; ask for a new one")
+    _require_right_place(state, state.pending_key)
+    return CSRMade(state.pending_key.csr)
 
 
 def _present_subject(state: CAState) -> x509.Name | None:

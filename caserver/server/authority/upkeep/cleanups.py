@@ -6,7 +6,6 @@ provider may be gone for good, and only an operator knows that: operators can li
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
@@ -21,9 +20,10 @@ from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, Pro
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
+from caserver.server.authority.writes import Attempt, Write
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.server.providers.ports import Leftovers
-from caserver.server.state.log import Log, commit, submit
+from caserver.server.state.log import Log, commit
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import EndCleanup
@@ -82,12 +82,10 @@ class Cleanups:
         state = self._log.state
         return CleanupsRead(tuple(self._described(state, each) for each in state.cleanups))
 
-    async def abandon(self, caller: Caller, request: AbandonCleanup, *, admit: Callable[[], None]) -> Removed:
-        """Abandon one cleanup; NotFound if it is not pending.
-
-        ``admit`` checks the caller's permission again after the wait for other tasks.
-        """
-        return await self._tasks.run(partial(self._abandon, caller, request, admit))
+    async def abandon(self, write: Write, request: AbandonCleanup) -> Removed:
+        """Abandon one cleanup; NotFound if it is not pending."""
+        decide = partial(self._abandon, request)
+        return await write.once(decide, repeated=lambda _, record: Removed(record.index), turn=self._tasks)
 
     async def _attempt(self, cleanup: PendingCleanup) -> bool:
         state = self._log.state
@@ -136,12 +134,8 @@ class Cleanups:
         settings = former.settings.with_credentials_of(present.settings)
         return None if settings is None else replace(former, settings=settings)
 
-    async def _abandon(self, caller: Caller, request: AbandonCleanup, admit: Callable[[], None]) -> Removed:
-        state = self._log.state
-        done = state.requests.get(caller.request_id)
-        if done is not None:
-            return Removed(done.index)
-        admit()
+    async def _abandon(self, request: AbandonCleanup, attempt: Attempt) -> Removed:
+        state, caller = attempt.state, attempt.caller
         cleanup = next((each for each in state.cleanups if each.id == request.cleanup_id), None)
         if cleanup is None:
             raise NotFound(
@@ -152,7 +146,7 @@ class Cleanups:
         command = EndCleanup(
             at=epoch_seconds(self._clock), root_id=cleanup.root_id, epoch=cleanup.epoch, request_id=caller.request_id
         )
-        match await submit(self._log, command):
+        match await attempt.submit(command):
             case Applied(index=index):
                 _log.warning("cleanup abandoned", **structs.asdict(described), source=caller.source, index=index)
                 return Removed(index)

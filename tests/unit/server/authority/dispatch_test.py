@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -8,6 +9,7 @@ from caserver.errors import InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.cluster_servers import ClusterServers, servers
 from caserver.server.authority.dispatch import Dispatcher
+from caserver.server.authority.writes import Write
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves, Terms
@@ -49,7 +51,9 @@ def dispatcher(
     )
     cluster_servers = ClusterServers(log, raft=raft, clock=ManualClock(), problems=tuple, certificates=tuple)
     handlers: Handlers = {**dict.fromkeys(OPERATIONS, handler), **cluster_servers.handlers}
-    return Dispatcher(log, handlers=handlers, gate=own.gate), raft
+    begin = partial(Write, log=log, gate=own.gate, clock=ManualClock())
+    writes = cluster_servers.write_handlers
+    return Dispatcher(log, handlers=handlers, write_handlers=writes, begin_write=begin, gate=own.gate), raft
 
 
 async def test_signed_and_refused_csrs_are_counted() -> None:
@@ -185,5 +189,7 @@ def test_every_request_is_an_operation_with_a_handler() -> None:
 
     server = assembled(FakeLog(), keyring=Keyring([bytes(32)]), clock=ManualClock(), entropy=SeededEntropy())
     requests = {each for each in concrete(Request) if each.__module__.startswith("caserver.")}
+    others, writes = server.dispatcher._handlers.keys(), server.dispatcher._write_handlers.keys()
 
-    assert requests == OPERATIONS.keys() == server.dispatcher._handlers.keys()
+    assert requests == OPERATIONS.keys() == others | writes
+    assert writes == {each for each, row in OPERATIONS.items() if row.is_write} == requests - others

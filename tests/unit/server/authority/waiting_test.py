@@ -1,4 +1,7 @@
-"""A request that waits for a change of the CA is refused if its caller loses the permission meanwhile."""
+"""A request that waits for a change of the CA is refused if its caller loses the permission meanwhile.
+
+``operations_test.py`` tests the other waits, for every write.
+"""
 
 import asyncio
 
@@ -15,8 +18,6 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.initialization import Initialization
 from caserver.server.operations import ca
 from caserver.server.operations.cluster import CommitRestore
-from caserver.server.operations.request import CHANGE_TIMEOUT
-from caserver.server.operations.table import OPERATIONS
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.state.stored.acl import MANAGEMENT_ID, ACLMode
 from caserver.server.state.stored.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
@@ -44,12 +45,6 @@ WAITING = {  # name -> request, for the ID of a former root
     "abandon a cleanup": ca.AbandonCleanup,
     "restore": lambda _: CommitRestore(0, ""),
 }
-
-
-def test_every_operation_that_may_wait_has_an_example():
-    waiting = {request for request, operation in OPERATIONS.items() if operation.timeout == CHANGE_TIMEOUT}
-
-    assert {type(each("")) for each in WAITING.values()} == waiting
 
 
 @pytest.mark.parametrize("name", WAITING)

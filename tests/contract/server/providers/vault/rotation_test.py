@@ -19,6 +19,7 @@ from caserver.common.environment import InlineWorkers, SystemEntropy
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.authority import Authority
+from caserver.server.authority.dispatch import Dispatcher
 from caserver.server.operations.ca import (
     ChangeConfiguration,
     IssuedLeaf,
@@ -71,6 +72,7 @@ class Leader:
     log: FakeLog
     authority: Authority
     clock: SteppedClock
+    dispatcher: Dispatcher
 
     @property
     def active(self) -> CARoot:
@@ -81,14 +83,12 @@ class Leader:
     async def put(self, config: Mapping[str, object]) -> Plan:
         provider = "vault" if "Address" in config else "consul"
         body = json.dumps({"Provider": provider, "Config": {**config, **UNLIMITED}})
-        answer = await self.authority.handlers[ChangeConfiguration](
-            Caller(request_id=token_hex()), ChangeConfiguration(body=Secret(body))
-        )
+        answer = await self.dispatcher.execute(Caller(request_id=token_hex()), ChangeConfiguration(body=Secret(body)))
         assert isinstance(answer, Plan)
         return answer
 
     async def change(self, request: PlannedRequest) -> Plan:
-        return await self.authority.handlers[type(request)](Caller(request_id=token_hex()), request)
+        return await self.dispatcher.execute(Caller(request_id=token_hex()), request)
 
     async def sign(self, service: str = "web") -> IssuedLeaf:
         answer = await self.authority.handlers[SignLeaves](Caller(), SignLeaves((csr_for(service),)))
@@ -109,19 +109,20 @@ class Leader:
 async def leading(lab: VaultLab) -> AsyncIterator[Leader]:
     clock, entropy, log = SteppedClock(), SystemEntropy(), FakeLog()
     vault = VaultFactory(VaultLocal(), clock=clock, entropy=SystemEntropy(), workers=lab.workers, pool_size=THREADS)
-    authority = assembled(
+    built = assembled(
         log,
         keyring=KEYRING,
         clock=clock,
         entropy=entropy,
         providers={"consul": BuiltinFactory(clock, entropy, InlineWorkers()), "vault": vault},
         initial=initial_configuration(),
-    ).authority
+    )
+    authority = built.authority
     running = asyncio.ensure_future(authority.run())
     guarding = asyncio.ensure_future(authority.clock_guard.watch(lambda: asyncio.sleep(0, result=False)))
     try:
         await asyncio.wait_for(log.changed(_root, None), WITHIN)
-        yield Leader(log, authority, clock)
+        yield Leader(log, authority, clock, built.dispatcher)
     finally:
         for task in (running, guarding):
             task.cancel()

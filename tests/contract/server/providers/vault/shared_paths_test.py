@@ -38,9 +38,8 @@ async def started(lab, config):
         "vault": VaultFactory(VaultLocal(), clock=clock, entropy=entropy, workers=lab.workers, pool_size=THREADS)
     }
     initial = parse_initial("vault", config, providers)
-    authority = assembled(
-        log, keyring=KEYRING, clock=clock, entropy=entropy, providers=providers, initial=initial
-    ).authority
+    built = assembled(log, keyring=KEYRING, clock=clock, entropy=entropy, providers=providers, initial=initial)
+    authority = built.authority
     tasks = [
         asyncio.ensure_future(authority.run()),
         asyncio.ensure_future(authority.clock_guard.watch(lambda: asyncio.sleep(0, result=False))),
@@ -51,7 +50,7 @@ async def started(lab, config):
 
     try:
         await asyncio.to_thread(wait_for, "a root or a refusal", settled)
-        yield Leader(log, authority, clock)
+        yield Leader(log, authority, clock, built.dispatcher)
     finally:
         for task in tasks:
             task.cancel()
@@ -106,7 +105,7 @@ async def test_a_new_cluster_takes_the_trust_domain_and_leaves_consuls_issuers_a
     async with started(vault, config) as leader:
         assert (leader.log.state.trust_domain, leader.active.id) == (roots["TrustDomain"], root["ID"])
         await assert_both_sign()
-        await leader.authority.handlers[RenewIntermediate](Caller(request_id="renew"), RenewIntermediate())
+        await leader.dispatcher.execute(Caller(request_id="renew"), RenewIntermediate())
         for change in ({"RootPKIPath": unique("root")}, new_paths(server)):
             await leader.clean_up()
             await assert_both_sign()
@@ -154,7 +153,7 @@ async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault):
             assert second.log.state.cluster_id is None
             assert f"has the key caserver-{first.log.state.cluster_id}-1 of another" in str(second.authority.degraded)
             await second.put(config | {"IntermediatePKIPath": unique("intermediate")})
-            await second.authority.handlers[RenewIntermediate](Caller(request_id="renew"), RenewIntermediate())
+            await second.dispatcher.execute(Caller(request_id="renew"), RenewIntermediate())
             await second.clean_up()
             assert (second.log.state.cluster_id, second.active.id) == (first.log.state.cluster_id, first.active.id)
         assert contents(vault.server, config) == before

@@ -39,7 +39,7 @@ from caserver.server.state.stored.commands import ACLInitialize, Initialize, Set
 from tests.testkit.builders.acl_states import policy
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
-from tests.testkit.rigs.assembled import agent_settings, assembled
+from tests.testkit.rigs.assembled import agent_settings, assembled, write_unchecked
 from tests.testkit.rigs.nodes import KEYRING
 
 ON = ACLSettings(enabled=True, default_allow=False)
@@ -50,7 +50,7 @@ FIRST, ONCE = Caller(request_id="r0"), Caller(request_id="r1")
 
 
 async def write(own: Server, caller: Caller, request: Request[Any]) -> Answer:
-    return await own.tokens.handlers[type(request)](caller, request)
+    return await write_unchecked(own, caller, request)
 
 
 async def initialized(settings: ACLSettings = ON) -> tuple[FakeLog, Server]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
 
 from caserver.errors import NotFound, NotLeader, PermissionDenied, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
+from caserver.server.authority.writes import Write
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
@@ -130,11 +132,14 @@ async def test_a_caller_that_lost_its_permission_while_waiting_is_refused() -> N
     async with running(node):
         cleanup = await gone_for_good(node, server)
 
-        def no_more() -> None:
-            raise PermissionDenied("Permission denied")
+        request = AbandonCleanup(cleanup.id)
+        no_more = SimpleNamespace(
+            refusal=lambda *_: PermissionDenied("Permission denied"), accessor=lambda _: "a1", record=lambda _: None
+        )
+        write = Write(Caller(request_id="r1"), request, log=node.log, gate=no_more, clock=node.clock)
 
         with pytest.raises(PermissionDenied):
-            await node.authority._cleanups.abandon(Caller(request_id="r1"), AbandonCleanup(cleanup.id), admit=no_more)
+            await node.authority._cleanups.abandon(write, request)
         assert await pending_at(node) == (cleanup,)
 
 
