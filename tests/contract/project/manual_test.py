@@ -43,7 +43,7 @@ HCL = [
 BASE = 'data_dir = "/var/lib/caserver"\ncluster_secret = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="\n'
 # A problem that `ready` shows is written in the code as ("Code", reason).
 CODE = re.compile(r"(?!\w+ID$)[A-Z][a-zA-Z]*[a-z][A-Z][a-zA-Z]*|CA[A-Z][a-zA-Z]+")
-ROOMS_WITH_CODES = ("agent", "audit", "authority", "providers")
+ROOMS_WITH_CODES = ("server/daemon", "server/audit", "server/authority", "server/providers")
 
 
 def rows(page: str, heading: str = "") -> list[list[str]]:

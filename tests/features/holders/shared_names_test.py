@@ -14,6 +14,8 @@ from tests.contract.revoking import Agent, fleet_of, read
 from tests.features.holders.lost_reports_test import stall_after_the_withdrawal
 from tests.features.holders.reports_test import is_withdrawn, named, when
 
+pytestmark = pytest.mark.slow
+
 
 @pytest_asyncio.fixture
 async def fleet():
@@ -74,7 +76,6 @@ async def test_a_running_worker_is_awaited_after_a_long_step(fleet):
     assert (report["RootIDs"], slow.accepts(thief.leaf)) == ([], False)
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("program", [script, process])
 @pytest.mark.parametrize("is_host", [True, False])
 async def test_a_python_program_does_not_hide_a_stopped_agent(fleet, maybe_restart, program, is_host):
@@ -89,7 +90,6 @@ async def test_a_python_program_does_not_hide_a_stopped_agent(fleet, maybe_resta
     assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
 
 
-@pytest.mark.slow
 async def test_closed_scripts_do_not_evict_an_agent(fleet):
     thief, _ = await fleet.agent("web-1"), await fleet.agent("web-2")
     stopped = await fleet.reporting(await fleet.token())
@@ -114,7 +114,6 @@ async def test_a_restart_does_not_hide_an_agent_behind_the_address_of_another(fl
     assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
 
 
-@pytest.mark.quick(cases=1)
 async def test_two_agents_behind_one_address_stay_apart_after_the_withdrawal(fleet, maybe_restart):
     thief, stopped = await fleet.agent("web-1"), await fleet.reporting(await fleet.token())
     await fleet.sibling(stopped, "1")
@@ -136,7 +135,6 @@ async def test_a_worker_gets_time_to_reconnect_after_the_agent_of_its_host(fleet
     assert ((await fleet.revoke({"host": "web-1"}))["RootIDs"], worker.accepts(thief.leaf)) == ([], False)
 
 
-@pytest.mark.quick(cases=1)
 async def test_force_remembers_an_agent_behind_the_address_of_another(fleet, maybe_restart):
     await fleet.agent("web-1")
     stopped = await fleet.reporting(await fleet.token())
@@ -165,7 +163,6 @@ async def test_an_agent_that_is_replaced_by_an_older_one_moves_by_its_receipt(fl
     assert (report["RootIDs"], report["Unable"]) == ([], 1)
 
 
-@pytest.mark.quick(cases=1)
 async def test_a_client_without_reports_does_not_hide_an_agent_at_its_address(fleet, maybe_restart):
     thief, stopped = await fleet.agent("web-1"), await fleet.reporting(await fleet.token())
     stopped.is_running = False
@@ -186,7 +183,6 @@ async def stopped_agent(fleet, name):
     return stopped
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("name", ["", "web-2"])
 async def test_an_agent_at_the_same_place_takes_over_on_a_host_or_under_its_name(fleet, maybe_restart, name):
     await fleet.agent("web-1")
@@ -200,7 +196,6 @@ async def test_an_agent_at_the_same_place_takes_over_on_a_host_or_under_its_name
     assert (report["RootIDs"], warning.endswith("web-2")) == ([], True)
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("stops", ["the first", "the second"])
 async def test_replicas_that_have_run_together_do_not_take_over_from_each_other(fleet, maybe_restart, stops):
     thief, first = await fleet.agent("web-1"), await stopped_agent(fleet, "web-2")
@@ -240,7 +235,6 @@ async def test_the_successor_of_an_agent_keeps_the_last_contact_of_its_holder(fl
     assert [datetime.fromisoformat(each["LastContact"]) for each in (await fleet.survey())["Holders"]] == [renewed_at]
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("place", "obstacle", "reasons"), [("/a", "", []), ("/a", "NotLoaded", ["NotLoaded"]), ("/b", "", ["Silent"])]
 )
@@ -257,7 +251,6 @@ async def test_a_new_container_takes_over_at_its_place_unless_the_former_one_sti
     assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == reasons
 
 
-@pytest.mark.quick(cases=1)
 async def test_an_agent_at_the_same_place_does_not_take_over_behind_an_address(fleet, maybe_restart):
     await fleet.agent("web-1")
     stopped = await fleet.reporting(await fleet.token())
@@ -268,7 +261,6 @@ async def test_an_agent_at_the_same_place_does_not_take_over_behind_an_address(f
     assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == ["Silent"]
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("name", ["", "web-2"])
 async def test_an_agent_at_another_place_does_not_hide_a_stopped_one(fleet, maybe_restart, name):
     thief, stopped = await fleet.agent("web-1"), await stopped_agent(fleet, name)
@@ -305,7 +297,6 @@ async def hidden_after_the_rotation(fleet):
     return thief, stopped
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("name", ["", "web-2"])
 async def test_an_agent_at_another_place_takes_over_unless_a_thief_would_gain(fleet, name):
     await fleet.agent("web-1")
@@ -403,7 +394,6 @@ async def test_an_order_with_an_invalid_reporter_is_refused(fleet, name):
     assert (answer.status, "Invalid reporter" in answer.text, fleet.state.ledger) == (400, True, before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("earlier", ["withdraw", "revoke -force"])
 async def test_an_agent_with_a_root_that_left_earlier_yields_to_none_at_another_place(fleet, earlier):
     thief, _ = await fleet.agent("web-1"), await fleet.agent("web-3")
@@ -429,7 +419,6 @@ async def test_an_agent_with_both_roots_yields_to_none_at_another_place(fleet):
     assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
 
 
-@pytest.mark.quick(cases=1)
 async def test_a_skipped_agent_stays_at_risk_beside_one_at_another_place(fleet, maybe_restart):
     thief, stopped = await hidden_after_the_rotation(fleet)
     await fleet.revoke({}, force=True)
