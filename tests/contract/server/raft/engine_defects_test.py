@@ -98,7 +98,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     "D19 proposals hang when their answer is lost": (
         "unit/server/raft/replicated_log_test.py::test_a_command_that_no_majority_confirms_in_time_is_unknown",
         "unit/server/raft/compaction_test.py::test_an_outcome_behind_an_installed_snapshot_is_unknown",
-        "unit/node/to_leader_test.py::test_an_election_ends_the_wait_for_a_silent_leader",
+        "unit/server/node/to_leader_test.py::test_an_election_ends_the_wait_for_a_silent_leader",
     ),
     "D20 commands contain method numbers, which differ between versions": (
         "unit/server/raft/engine_test.py::test_a_command_that_cannot_be_read_stops_the_server",
@@ -115,7 +115,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     "D23 a repeated command is applied twice": (
         "unit/server/state/machine/apply_test.py::test_a_repeated_id_is_refused_for_every_command",
         "unit/server/state/machine/apply_test.py::test_the_latest_ids_stay_when_a_clock_is_set_forward",
-        "unit/node/to_leader_test.py::test_a_change_with_a_lost_answer_is_retried",
+        "unit/server/node/to_leader_test.py::test_a_change_with_a_lost_answer_is_retried",
     ),
     "D24 names are resolved in the tick, reconnects wait five seconds": (
         "cluster/streams_test.py::test_peers_may_be_dialled_by_host_name",
