@@ -47,15 +47,24 @@ _LEVELS = "server.state.stored.level_numbers."
 
 # Former path -> former name in that module -> present path and name.
 NAMES = {
+    "authority.access.acl_writes": _moved("", "server.authority.writes.", "ROUNDS"),
+    "state.restore_apply": _moved("", "server.state.machine.restore_rules.", "CLEANUP_AFTER"),
+    "state.trust_apply": {
+        **_moved("", "server.state.machine.pending_key.", "pending_after"),
+        **_moved("", "server.state.machine.theft.", "distrusted"),
+    },
     "pki.leaf_der": {"Issuer": "pki.leaf_der.LeafSigner"},
     "pki.proof": {"Endpoint": "pki.proof.Credentials"},
     "kubernetes.settings": {"Endpoint": "host.signer.settings.APIServer"},
     "kubernetes.part": {"Means": "host.signer.part.Dependencies"},
     "api.serving.routing": {"Endpoint": "server.api.serving.routing.PathRoutes"},
-    "authority.federation.offers": {"Taken": "server.authority.federation.offers.FetchResult"},
+    "authority.federation.offers": {
+        "Taken": "server.authority.federation.offers.FetchResult",
+        "taken": "server.authority.federation.offers.read_offer",
+    },
     "providers.vault.endpoint": {"Endpoint": "server.providers.vault.endpoint.VaultServer"},
     "providers.vault.pki_engine": {"Issuer": "server.providers.vault.pki_engine.VaultIssuer"},
-    "client.model.answer": {"Shown": "client.model.answer.RootsAnswer"},
+    "client.model.answer": {"Shown": "client.model.answer.RootsAnswer", "read_shown": "client.model.answer.read_roots"},
     "workload.bundle_endpoint": {"Endpoint": "host.workload.bundle_endpoint.BundleListener"},
     "authority.rotation.former_roots": _moved("", "server.authority.rotation.cross_signers.", "leaving"),
     "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER"),
