@@ -20,6 +20,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "caserver"
 LINES_MAX = 600
+DECISIONS_MAX = 20  # in one function, with conditional expressions, comprehensions, "and" and "or"
 EXPORTS_MAX = 8  # names that a package's __init__ offers
 BANNED_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "base", "types", "misc", "service"}
 
@@ -148,6 +149,20 @@ def makes_context(node: ast.AST) -> bool:
     return isinstance(node, ast.Call) and dotted(node.func).rpartition(".")[2] in CONTEXT_MAKERS
 
 
+def decisions(function: ast.AST) -> int:
+    """Count the ways through a function. Unlike the linter, count those within expressions, too."""
+    branches = (ast.If, ast.IfExp, ast.For, ast.AsyncFor, ast.While, ast.ExceptHandler, ast.match_case)
+    count = 1
+    for node in ast.walk(function):
+        if isinstance(node, branches):
+            count += 1
+        elif isinstance(node, ast.BoolOp):
+            count += len(node.values) - 1
+        elif isinstance(node, ast.comprehension):
+            count += 1 + len(node.ifs)
+    return count
+
+
 @dataclass(frozen=True, slots=True)
 class Module:
     """Facts about one source file. Its syntax tree is not kept, because a hundred trees slow down every test."""
@@ -157,6 +172,7 @@ class Module:
     imports: tuple[str, ...]
     ambient: tuple[str, ...]
     makes_contexts: bool
+    dense: tuple[str, ...]  # names of the functions with too many decisions
 
 
 def read_module(path: Path) -> Module:
@@ -169,6 +185,11 @@ def read_module(path: Path) -> Module:
         imports=tuple(imports(nodes)),
         ambient=tuple(ambient_uses(nodes)),
         makes_contexts=any(makes_context(node) for node in nodes),
+        dense=tuple(
+            node.name
+            for node in nodes
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and decisions(node) > DECISIONS_MAX
+        ),
     )
 
 
@@ -329,6 +350,11 @@ def test_files_are_short_and_well_named() -> None:
     assert len(lengths) > len(modules())
     assert not {name: lines for name, lines in lengths.items() if lines > LINES_MAX}
     assert not [name for name in lengths if Path(name).stem in BANNED_NAMES]
+
+
+def test_no_function_is_dense() -> None:
+    assert decisions(ast.parse("[a if b else c for a in d if e and f]")) == 5
+    assert {module.name: module.dense for module in modules() if module.dense} == {}
 
 
 def test_packages_export_few_names() -> None:
