@@ -28,11 +28,12 @@ README = ROOT / "README.md"
 DOCS = PACKAGE / "docs"
 FILES = sorted(DOCS.rglob("*.md"))
 GUIDES, RUNBOOKS = (sorted(DOCS.glob(f"{folder}/*.md")) for folder in ("guides", "runbooks"))
+BESIDE_CODE = (ROOT / "tests/sim/README.md", ROOT / "scripts/README.md")
 PAGES = {page.stem: page.read_text() for page in FILES}
 WORDS_MAX = 16_000  # of guides and runbooks together: one evening
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 LINKS: list[tuple[Path, str, str | None]] = [
-    (file, match[1], match[2]) for file in (README, *FILES) for match in LINK.finditer(file.read_text())
+    (file, match[1], match[2]) for file in (README, *FILES, *BESIDE_CODE) for match in LINK.finditer(file.read_text())
 ]
 HCL = [
     pytest.param(block, id=f"{name}-{number}")
@@ -146,21 +147,29 @@ def test_the_manual_and_the_doctor_give_the_same_remedies() -> None:
 
 
 def test_every_room_of_the_code_is_described() -> None:
-    rooms = [f"{path.parent.name}/" for path in PACKAGE.glob("*/__init__.py")]
-    rooms += [
-        f"{room}/{path.parent.name}/" for room in ("api", "authority") for path in PACKAGE.glob(f"{room}/*/__init__.py")
-    ]
+    wings = [f"{path.parent.name}/" for path in PACKAGE.glob("*/__init__.py")]
+    rooms = [f"{path.parent.name}/" for path in PACKAGE.glob("server/*/__init__.py")]
     files = [path.name for path in PACKAGE.glob("*.py") if not path.name.startswith("__")]
 
-    assert names("architecture", "Rooms") == sorted([*rooms, *files])
+    assert names("architecture", "Wings") == sorted([*wings, *files])
+    assert names("architecture", "Rooms of the server") == sorted([*rooms, "ui/"])
 
 
-@pytest.mark.parametrize("page", ["architecture", "development"])
-def test_every_module_that_a_page_names_exists(page: str) -> None:
-    named = re.findall(r"`([a-z_/]+(?:/|\.py))`", PAGES[page])
+def located(path: str) -> Path | None:
+    """Find a path that a page gives from the repository, the package, or the wing of the server."""
+    return next((top / path for top in (ROOT, PACKAGE, PACKAGE / "server") if (top / path).exists()), None)
+
+
+@pytest.mark.parametrize(
+    "page",
+    [DOCS / "architecture.md", DOCS / "development.md", *BESIDE_CODE],
+    ids=lambda page: str(page.relative_to(ROOT)),
+)
+def test_every_module_that_a_page_names_exists(page: Path) -> None:
+    named = re.findall(r"`([a-z_][a-z0-9_/]*(?:/|\.py))`", page.read_text())
 
     assert named
-    assert [path for path in named if not (PACKAGE / path).exists() and not (ROOT / path).exists()] == []
+    assert [path for path in named if not located(path)] == []
 
 
 @pytest.mark.parametrize("story", ["leaf", "rotation"])
@@ -171,8 +180,8 @@ def test_every_module_of_a_story_names_its_step(story: str) -> None:
         r"^(\d+)\. \*\*(.+?)\.\*\* (.+?)(?=\n\n|\n\d+\. )", text, re.MULTILINE | re.DOTALL
     ):
         sentence = f"Step {number} of a {story}: {title[0].lower()}{title[1:]}."
-        for module in re.findall(r"`([a-z_/]+\.py)`", step):
-            docstring = ast.get_docstring(ast.parse((PACKAGE / module).read_text())) or ""
+        for module in re.findall(r"`([a-z0-9_/]+\.py)`", step):
+            docstring = ast.get_docstring(ast.parse(located(module).read_text())) or ""
             if sentence not in " ".join(docstring.split()):
                 missing.append((module, sentence))
 
@@ -216,8 +225,7 @@ def test_only_one_page_names_commits_and_former_cluster_levels():
     commit = r"(?<![\w-])(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}(?![\w-])"
 
     assert [name for name, text in texts.items() if re.search(commit, text)] == ["releases"]
-    # The simulator of development.md begins clusters at every level.
-    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} <= {"releases", "development"}
+    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} == {"releases"}
 
 
 def test_every_page_that_a_message_or_a_file_names_exists():
