@@ -244,7 +244,7 @@ def _keyring(config: AgentConfig) -> Keyring:
 
 def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     """Return the texts of all files of a new cluster, by their paths in ``out``."""
-    from caserver.server.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
+    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
 
     files = _folders(config, token=token)
     urls = [f"https://{each}" for each in config.https_servers()]
@@ -440,7 +440,7 @@ def _for_kubernetes(parsed: Parsed) -> None:
     """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
     from caserver.common.environment import SystemEntropy  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
-    from caserver.server.internode.https_ca import HttpsCA  # noqa: PLC0415
+    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415
     from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
 
     if others := [*(f"-{name}" for name in parsed.given if name not in ("out", "kubernetes")), *parsed.arguments]:

@@ -213,7 +213,7 @@ class _Change:
 
     def _note(self, number: int) -> None:
         """Bring the folder to the end of a round, and trust its CAs of HTTPS from now on."""
-        from caserver.server.internode.https_ca import HttpsCA  # noqa: PLC0415 - as above
+        from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
 
         found = {file: read_text(file).split() for file in self._files}
         every = list(dict.fromkeys(line for lines in found.values() for line in lines))

@@ -26,7 +26,7 @@ from caserver.host.workload.access import Access, ClocksDiffer, servers_of
 from caserver.host.workload.settings import read_settings
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import make_proof
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 from tests.cluster.keyring_test import Load, roll
 from tests.testkit.builders.web_certs import WebCA

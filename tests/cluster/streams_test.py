@@ -12,9 +12,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.server.internode.addresses import AddressBook, ServerAddress
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.internode.membership import Membership
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.links.frames import FRAME_BYTES_MAX, frame
 from caserver.server.raft.links.streams import Limits, Streams
 from caserver.server.raft.messages import Message, SnapshotChunk, Vote, encode

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any
 
 from caserver.common.text.fields import Secret
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.state.machine.codec import encode_command, encode_state
 from tests.contract.world import KEYRING, Response, World, running
 

@@ -21,10 +21,10 @@ from caserver.common.environment import Clock, Workers, wait_at_most
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import CaserverError
-from caserver.server.acl.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.acl.gate import SHA256_LEVEL
 from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.raft.ports import Leadership

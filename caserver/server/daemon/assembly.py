@@ -13,7 +13,6 @@ from typing import Any
 from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.acl.gate import Gate, TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal, Refusals, log_refusal
@@ -44,7 +43,8 @@ from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
 from caserver.server.daemon.backup_schedule import BackupSchedule
 from caserver.server.daemon.health import Health, Problem, Validity, trust_problems
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory

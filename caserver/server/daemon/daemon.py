@@ -29,7 +29,6 @@ from caserver.common.environment import (
 from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, raise_limit
 from caserver.common.net.service_manager import notify, release_reloads
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.api.serving.server import ApiServer
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.listener_tls import check_files
@@ -46,6 +45,7 @@ from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, 
 from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.secret_change import SecretChange
 from caserver.server.daemon.supervision import Supervisor
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage.data_dir import REMOVED, Removed

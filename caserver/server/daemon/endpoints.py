@@ -18,7 +18,7 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.listener_tls import read_certificate
 from caserver.server.config.tls_settings import TLSFiles
 from caserver.server.daemon.health import Validity
-from caserver.server.internode.https_ca import HttpsCA, day_of
+from caserver.server.keys.https_ca import HttpsCA, day_of
 from caserver.server.keys.keyring import Keyring
 
 

@@ -16,8 +16,8 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.process import end_at_once
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.addresses import ServerAddress
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.node import frames
 from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers

@@ -15,8 +15,8 @@ import structlog
 
 from caserver.common.environment import Clock, Workers, epoch_seconds
 from caserver.errors import InvalidConfig
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.storage.disk import PosixDisk
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.key_change import KeyHistory, change_fault

@@ -1,1 +1,1 @@
-"""How servers know each other: their addresses, releases and certificates, and the CA of HTTPS."""
+"""How servers know each other: their addresses, releases and membership. Their certificates come from ``keys``."""

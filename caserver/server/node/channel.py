@@ -30,7 +30,7 @@ from caserver.common.net.listening import Limits
 from caserver.common.net.web_server import WebServer
 from caserver.errors import CaserverError, CommitUnknown, InvalidRequest, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
-from caserver.server.internode.identity import NodeIdentity, certified_name
+from caserver.server.keys.node_identity import NodeIdentity, certified_name
 from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.operations.request import Answer, Request
 

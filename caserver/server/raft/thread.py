@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, Entropy, InlineWorkers, ThreadWorkers, release
 from caserver.errors import Corrupt, NotLeader, Unavailable
 from caserver.server.internode.addresses import AddressBook, ServerAddress
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.internode.membership import FIRST_FRAMES, Membership
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.elections import Timing
 from caserver.server.raft.engine import SNAPSHOT_EVERY, Engine, Proposal
 from caserver.server.raft.links.streams import Address, Streams

@@ -9,7 +9,7 @@ import yaml
 
 from caserver.cli import main
 from caserver.pki.certificates import load_certificate
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring, decode_secret
 
 

@@ -9,7 +9,7 @@ import os
 import pytest
 
 from caserver.cli import main
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.processes.cluster import keygen

@@ -15,8 +15,8 @@ from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.csr import read_csr
 from caserver.pki.operator_root import operator_root_faults
 from caserver.pki.spiffe import ServiceID
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import DATACENTER, NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import key_pem, private_key

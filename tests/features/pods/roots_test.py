@@ -8,7 +8,7 @@ from caserver.common.pod_times import PROJECTION, REFRESH_DELAY
 from caserver.common.text.fields import Secret
 from caserver.host.signer.objects import Bundle
 from caserver.host.signer.published import read_published
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from tests.sim.mesh import changes
 from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.cluster import KEYRING

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from tests.sim.mesh.clocks import DAY, HOUR, YEAR
 from tests.sim.mesh.cluster import KEYRING, Server
 from tests.sim.mesh.host import Host

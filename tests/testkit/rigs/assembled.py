@@ -9,13 +9,13 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, InlineWorkers, Workers
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents.agent import Reloaded
 from caserver.server.authority.writes import Write
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.assembly import Server, assemble
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node.to_leader import Hop
 from caserver.server.operations.request import Request

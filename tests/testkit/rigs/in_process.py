@@ -22,8 +22,8 @@ from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.daemon.assembly import Server
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.addresses import ServerAddress
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.node.channel import Channel
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves

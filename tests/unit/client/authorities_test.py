@@ -9,7 +9,7 @@ import pytest
 from caserver.client import Answer, ClientError, ClientSettings, ConnectionFailed, Secret, UnexpectedResponse
 from caserver.client.authorities import Authorities
 from caserver.pki.ca_list import fingerprint, signed_list
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.builders.web_certs import WebCA
 

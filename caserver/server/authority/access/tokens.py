@@ -20,13 +20,13 @@ from caserver.errors import (
     PermissionDenied,
 )
 from caserver.server.acl.binding_rules import SERVICE_NAME
-from caserver.server.acl.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.acl.gate import SHA256_LEVEL, UNKNOWN_TOKEN, Gate, TokenHasher, recorded
 from caserver.server.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.writes import Attempt, Submit, Write, WriteHandlers
 from caserver.server.config.acl_settings import ALLOW, DENY, ACLSettings
+from caserver.server.keys.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.operations.acl import (
     BootstrapACL,
     ChangeACLMode,

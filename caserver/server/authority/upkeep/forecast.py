@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.pki.certificates import describe
 from caserver.server.authority.upkeep.maintenance import Failures, renewal_at
-from caserver.server.internode import https_ca
+from caserver.server.keys import https_ca
 from caserver.server.operations.ca import Expiry
 from caserver.server.providers.ports import Health
 from caserver.server.state.stored.model import CARoot, CAState

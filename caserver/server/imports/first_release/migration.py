@@ -11,12 +11,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.server.acl.bootstrap_secret import FILE as BOOTSTRAP_SECRET_FILE
 from caserver.server.authority.upkeep.resealing import purpose_of
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.imports.first_release.files import Server, is_former, read_directory, read_export
 from caserver.server.imports.first_release.states import reading
 from caserver.server.internode.membership import FIRST_GENERATION, next_generation
+from caserver.server.keys.bootstrap_secret import FILE as BOOTSTRAP_SECRET_FILE
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.entries import CONTROL
 from caserver.server.raft.ports import Disk

@@ -32,8 +32,8 @@ from caserver.common.backoff import Backoff
 from caserver.common.net.acceptor import Acceptor
 from caserver.common.net.throttle import Throttle
 from caserver.server.internode.addresses import AddressBook, ServerAddress
-from caserver.server.internode.identity import NodeIdentity, certified_name
 from caserver.server.internode.membership import HELLO_BYTES_MAX, Hello, Membership
+from caserver.server.keys.node_identity import NodeIdentity, certified_name
 from caserver.server.raft.links.frames import Frames, Malformed, frame
 from caserver.server.raft.messages import Heartbeat, Message, decode, encode
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from caserver.common.net.listening import Limits, Listening
 from caserver.common.net.unix_socket import UnixSocket
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from tests.testkit.rigs.resource_limits import no_more_descriptors
 
 KEYRING = Keyring([b"k" * 32])

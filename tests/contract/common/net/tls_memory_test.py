@@ -14,7 +14,7 @@ import pytest
 
 from caserver.common.net.listening import MANY, Limits, Listening
 from caserver.common.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX, can_narrow
-from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.node_identity import NodeIdentity
 from tests.contract.common.net.listening_test import KEYRING, until
 
 CLIENT_CONTEXT = NodeIdentity(KEYRING, "n2").client_context()

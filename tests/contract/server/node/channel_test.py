@@ -11,8 +11,8 @@ from aiohttp import web
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
-from caserver.server.internode.identity import NodeIdentity
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.node.channel import Channel, _Link
 from caserver.server.node.frames import decode_answer, encode_request
 from caserver.server.operations.ca import SignLeaves

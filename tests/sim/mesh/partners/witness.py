@@ -18,7 +18,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from caserver.client.foreign_files import NO_ROOT
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.state.stored.commands import AddPartner, DropLinks, RemovePartner, RestoreCommit
 from caserver.server.state.stored.federation import Partner
 from tests.sim.mesh.host import Host, read

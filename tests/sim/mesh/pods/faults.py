@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from tests.sim.mesh import changes
 from tests.sim.mesh.cluster import KEYRING, Cluster
 from tests.sim.mesh.faults import wrong_clocks

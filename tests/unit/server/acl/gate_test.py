@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied, Unavailable
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.acl.gate import HMAC_KEY_PURPOSE, Gate, TokenHasher, admit
 from caserver.server.acl.permissions import (
     ACL_MODE,
@@ -25,6 +24,7 @@ from caserver.server.acl.permissions import (
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.acl.refusals import Refusals, log_refusal
 from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.keyring import Keyring
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
 from caserver.server.state.stored.commands import (

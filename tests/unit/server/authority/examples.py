@@ -17,10 +17,10 @@ from caserver.common.environment import epoch_seconds
 from caserver.common.text.fields import Secret
 from caserver.pki.host_proof import make_proof
 from caserver.pki.keys import public_key_der
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.acl.gate import TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.operations import acl, ca, cluster, federation, grants, jwts, login, pods, receipts
 from caserver.server.operations.request import Request

@@ -12,10 +12,10 @@ from structlog.testing import capture_logs
 from caserver.common.environment import InlineWorkers
 from caserver.common.text.fields import Secret
 from caserver.errors import NoLeader
-from caserver.server.acl.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.daemon.acl_upkeep import RESET_FILE, RETRY_AFTER, ACLUpkeep, ResetFile
+from caserver.server.keys.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.state.stored.acl import ACLMode

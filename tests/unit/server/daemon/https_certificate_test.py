@@ -18,9 +18,9 @@ from caserver.errors import InvalidConfig
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.tls import client_context, server_context
 from caserver.server.daemon.reloading import TLS_CHECK, Reloading
-from caserver.server.internode.https_ca import HttpsCA
-from caserver.server.internode.identity import NodeIdentity
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity
 from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock

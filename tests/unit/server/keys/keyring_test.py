@@ -4,7 +4,7 @@ import json
 import pytest
 
 from caserver.errors import Corrupt
-from caserver.server.internode.https_ca import HttpsCA
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring, decode_secret
 from caserver.server.state.stored.sealed import Sealed, sealed_key_id
 

@@ -14,10 +14,10 @@ from caserver.common.environment import epoch_seconds
 from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidRequest, RateLimited
 from caserver.pki.host_proof import make_proof
-from caserver.server.acl.bootstrap_secret import BootstrapSecret
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access import limits
 from caserver.server.authority.access.gathering import GATHER
+from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.node import archive
 from caserver.server.operations.acl import (
     BootstrapACL,

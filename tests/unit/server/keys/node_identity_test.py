@@ -10,8 +10,8 @@ from caserver.pki import tls
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import public_key_der
 from caserver.pki.leaf_der import LeafSigner
-from caserver.server.internode.identity import NodeIdentity, certified_name, node_uri
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import NodeIdentity, certified_name, node_uri
 from tests.testkit.builders.mesh import root
 from tests.testkit.keys import private_key
 

@@ -21,8 +21,8 @@ from caserver.pki.ca_list import SUBJECT, CAList, signed_list
 from caserver.pki.certificates import to_pem
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.serials import SERIAL_BYTES, serial_from
-from caserver.server.internode.identity import authority
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.node_identity import authority
 
 RENEW_AFTER = timedelta(days=1)
 BACKDATED = timedelta(days=30)  # clients with a wrong clock can still connect
