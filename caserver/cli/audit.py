@@ -15,6 +15,7 @@ from caserver.errors import Corrupt
 
 if TYPE_CHECKING:
     from caserver.server.audit.verification import Part
+    from caserver.server.keys.audit_keys import AuditKey
 
 _KEY_SHOWN = 16  # characters of a key ID
 _FAULTS_SHOWN = 20  # of one file
@@ -53,11 +54,12 @@ def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
     )
 
 
-def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, bytes]:
+def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, AuditKey]:
     """Return the keys of the audit trail, derived from the cluster secret."""
     # Imported here because they load the certificate library.
     from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415
     from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415
+    from caserver.server.keys.audit_keys import AuditKeys  # noqa: PLC0415
 
     paths = parsed.texts("config-file")
     # Without a file the secret comes from the environment; with -dev nothing else is required.
@@ -68,10 +70,10 @@ def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, bytes]:
         raise CommandFailed(f"Nothing was verified: {exc}") from exc
     if keyring is None:
         raise UsageError("no cluster_secret is known: give -config-file, or set CASERVER_CLUSTER_SECRET_FILE")
-    return keyring.audit_keys
+    return AuditKeys(keyring).by_id()
 
 
-def _verified(path: Path, keys: Mapping[str, bytes]) -> Part:
+def _verified(path: Path, keys: Mapping[str, AuditKey]) -> Part:
     from caserver.server.audit.verification import judge  # noqa: PLC0415 - as above
 
     with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as lines:

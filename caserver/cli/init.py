@@ -345,8 +345,9 @@ def _lost(parsed: Parsed) -> dict[str, object]:
     }
 
 
-def _verified(data: bytes, keyring: Keyring) -> Verified:
+def _verified(data: bytes, config: AgentConfig) -> Verified:
     """Check a backup as the servers will; InvalidArchive."""
+    from caserver.server.keys.sealed_values import SnapshotKeys  # noqa: PLC0415
     from caserver.server.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
     from caserver.server.node.snapshots import verify  # noqa: PLC0415
     from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - as above
@@ -356,15 +357,15 @@ def _verified(data: bytes, keyring: Keyring) -> Verified:
             f"it is larger than {ARCHIVE_MAX >> 20} MiB; compress it with gzip if it is a plain tar, or see "
             "`caserver help consul` if Consul saved it"
         )
-    seal = read_meta(io.BytesIO(data)).seal
+    seal, keys = read_meta(io.BytesIO(data)).seal, SnapshotKeys(_keyring(config))
     if not seal:
         raise InvalidArchive("caserver did not save it; for a snapshot of Consul, see `caserver help consul`")
-    if sealed_key_id(seal) not in keyring.key_ids:
+    if sealed_key_id(seal) not in keys.key_ids:
         raise InvalidArchive(
-            f"it is sealed with key {sealed_key_id(seal)}, but the secret has only {', '.join(keyring.key_ids)}; "
+            f"it is sealed with key {sealed_key_id(seal)}, but the secret has only {', '.join(keys.key_ids)}; "
             "give the secret that the servers had at the time of the backup"
         )
-    return verify(data, keyring)
+    return verify(data, keys)
 
 
 def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]:
@@ -378,7 +379,7 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
     try:
         with open_snapshot(Path(path)) as file:
             data = file.read(ARCHIVE_MAX + 1)
-        snapshot = _verified(data, _keyring(config))
+        snapshot = _verified(data, config)
     except OSError as exc:
         raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
     except InvalidArchive as exc:

@@ -113,6 +113,7 @@ def _settings_files(machine: Machine) -> set[str]:
 
 def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, secret: str) -> None:
     from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.keys.raft_keys import StorageKeys  # noqa: PLC0415
     from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
 
     local = {str(each.address) for each in local_interfaces() if not each.address.is_loopback}
@@ -130,7 +131,7 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
         remedy = "move them away, and put the settings that you need into agent.hcl of the folder"
         raise CommandFailed(f"/etc/caserver/conf.d has files of another configuration: {', '.join(others)}; {remedy}")
     if marker := machine.read(f"{DATA}/{MARKER_FILE}"):
-        keys = Keyring([decode_secret(each) for each in secret.split()]).file_keys(MARKER_FILE)
+        keys = StorageKeys(Keyring([decode_secret(each) for each in secret.split()])).for_file(MARKER_FILE)
         remedy = "use the folder of that server, or stop caserver and move the data away"
         try:
             node = Marker.decode(marker.encode(), keys).node

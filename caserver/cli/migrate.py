@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from caserver.cli.agent import SOURCES
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, options
 from caserver.cli.output import say
-from caserver.cli.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keyring
+from caserver.cli.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keys
 from caserver.errors import Corrupt
 
 
@@ -16,9 +16,9 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     config, directory = stopped_server(parsed, environ)
     try:
-        keyring = stored_keyring(config)
+        keys = stored_keys(config)
         with opened_disk(directory) as disk:
-            state = migrate(disk, keyring, node=config.node_name, acl=acl_settings(parsed, config))
+            state = migrate(disk, keys, node=config.node_name, acl=acl_settings(parsed, config))
     except Corrupt as exc:
         raise CommandFailed(f"Nothing was migrated: {exc}") from exc
     except BlockingIOError as exc:

@@ -17,7 +17,8 @@ from caserver.errors import Corrupt
 if TYPE_CHECKING:
     from caserver.server.config.acl_settings import ACLSettings
     from caserver.server.config.agent_config import AgentConfig
-    from caserver.server.keys.keyring import Keyring
+    from caserver.server.keys.bundles import OfflineKeys
+    from caserver.server.keys.key_ids import KeyIDs
     from caserver.server.raft.ports import Disk
     from caserver.server.raft.storage.recovery import Export, Import
 
@@ -47,14 +48,14 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     config, directory = stopped_server(parsed, environ)
     try:
-        keyring = stored_keyring(config)
+        keys = stored_keys(config)
         with opened_disk(directory) as disk:
-            exported = export(disk, CAStateMachine(), keyring)
+            exported = export(disk, CAStateMachine(), keys.storage)
         file = Path(parsed.text("out") or f"{exported.node}.export")
         if file.exists():
             raise CommandFailed(f"Nothing was exported: {file} exists; move it, or name another file with -out")
         with replacing(file) as opened:
-            opened.write(exported.encode(keyring.file_keys(EXPORT)))
+            opened.write(exported.encode(keys.storage.for_file(EXPORT)))
     except (RecoveryRefused, Corrupt, JournalFailed, OSError) as exc:
         raise CommandFailed(f"Nothing was exported: {exc}") from exc
     say(f"{_described(exported)}\nWritten to {file}. Keep this server stopped until all servers have imported.")
@@ -72,12 +73,12 @@ def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if config.data_dir is None:
         raise UsageError("the configuration has no data_dir to import to")
     try:
-        keyring = stored_keyring(config)
-        plan = choose(_read_exports(parsed, config, keyring), survivor=parsed.switch("survivor"))
-        _require_keys(keyring, plan)
+        keys = stored_keys(config)
+        plan = choose(_read_exports(parsed, config, keys), survivor=parsed.switch("survivor"))
+        _require_keys(keys.storage, plan)
         with opened_disk(config.data_dir) as disk:
             names = {config.node_name, *config.peers}
-            changed = install(disk, plan, keyring=keyring, node=config.node_name, names=names)
+            changed = install(disk, plan, keys=keys.storage, node=config.node_name, names=names)
     except (RecoveryRefused, Corrupt, JournalFailed, OSError, ValueError) as exc:
         raise CommandFailed(f"Nothing was imported: {exc}") from exc
     _report(config, plan, changed=changed)
@@ -125,41 +126,42 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-def stored_keyring(config: AgentConfig) -> Keyring:
+def stored_keys(config: AgentConfig) -> OfflineKeys:
     """Return the keys of a stopped server; Corrupt if it has none."""
     from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415
+    from caserver.server.keys.bundles import OfflineKeys  # noqa: PLC0415
 
     keyring = known_keyring(config)
     if keyring is None:
         raise Corrupt(f"the configuration has no cluster_secret: {_REMEDY}")
-    return keyring
+    return OfflineKeys(keyring)
 
 
-def _read_exports(parsed: Parsed, config: AgentConfig, keyring: Keyring) -> list[Export]:
+def _read_exports(parsed: Parsed, config: AgentConfig, keys: OfflineKeys) -> list[Export]:
     from caserver.server.imports.first_release.migration import any_export  # noqa: PLC0415
     from caserver.server.raft.storage.recovery import EXPORT, Export  # noqa: PLC0415
 
-    keys, found = keyring.file_keys(EXPORT), []
+    file_keys, found = keys.storage.for_file(EXPORT), []
     for file in parsed.arguments:
         content = Path(file).read_bytes()
         try:
             if parsed.switch("unauthenticated"):
-                found.append(any_export(content, keyring, acl_settings(parsed, config)))
+                found.append(any_export(content, keys, acl_settings(parsed, config)))
             else:
-                found.append(Export.decode(content, keys))
+                found.append(Export.decode(content, file_keys))
         except Corrupt as exc:
             raise Corrupt(f"{file}: {exc}") from exc
     return found
 
 
-def _require_keys(keyring: Keyring, plan: Import) -> None:
+def _require_keys(keys: KeyIDs, plan: Import) -> None:
     """Raise Corrupt if the configured secrets cannot open the imported state; the server would refuse to start."""
     from caserver.server.state.machine.codec import decode_state  # noqa: PLC0415
     from caserver.server.state.machine.sealing import sealed_values  # noqa: PLC0415
     from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415
 
     needed = {sealed_key_id(value) for value in sealed_values(decode_state(plan.chosen.snapshot.state)).values()}
-    if missing := sorted(needed - set(keyring.key_ids)):
+    if missing := sorted(needed - set(keys.key_ids)):
         raise Corrupt(
             f"its keys are sealed with secret {missing[0]}, but cluster_secret in the configuration is another one: {_REMEDY}"
         )

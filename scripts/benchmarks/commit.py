@@ -21,6 +21,7 @@ from pathlib import Path
 
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.server.internode.addresses import ServerAddress
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from scripts.benchmarks.floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
@@ -111,7 +112,7 @@ async def run_node(directory: str, name: str, seconds: float, ports: list[int]) 
     """Run one server. The leader measures and writes the results to a file."""
     peers = {each: ServerAddress(LOOPBACK, port) for each, port in zip(NAMES, ports, strict=True)}
     settings = RaftSettings(node=name, peers=peers, bind=peers[name][:2], multiplier=3, data_dir=Path(directory) / name)
-    log: Log = RaftThread(settings, Counter(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
+    log: Log = RaftThread(settings, Counter(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy())
     await log.start()
     (Path(directory) / f"{name}.pid").write_text(str(os.getpid()))
     await log.changed(leads, seen=False)

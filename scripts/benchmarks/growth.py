@@ -22,12 +22,12 @@ from pathlib import Path
 
 import msgspec
 
-from caserver.server.authority.ca_keys import NONCE_BYTES
 from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
-from caserver.server.node.snapshots import SEAL_PURPOSE
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import decode_state, encode_state
+from caserver.server.state.stored.sealed import NONCE_BYTES
 from scripts.benchmarks import waiters
 from scripts.benchmarks.chart import plot, short
 from scripts.benchmarks.commit import processor_seconds
@@ -78,7 +78,7 @@ def with_leaves(saved: bytes, leaves: int, keyring: Keyring) -> bytes:
     making = archive.Making(encode_state(state), index=state.index)
     while making.advance():
         pass
-    seal = keyring.seal(making.state_hash, purpose=SEAL_PURPOSE, nonce=os.urandom(NONCE_BYTES))
+    seal = SnapshotKeys(keyring).seal_hash(making.state_hash, nonce=os.urandom(NONCE_BYTES))
     return b"".join(making.finish(term=meta.term, servers=meta.configuration.servers, seal=seal, now=now))
 
 

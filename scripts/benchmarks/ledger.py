@@ -14,6 +14,7 @@ from pathlib import Path
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.pki.serials import SERIAL_BYTES, serial_from
 from caserver.server.daemon.process import collect_garbage_rarely
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership
 from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE
 from caserver.server.raft.thread import RaftSettings, RaftThread
@@ -57,7 +58,7 @@ async def started(directory: str, machine: CAStateMachine, every: int) -> tuple[
     """Start a single server; return its log, and the processor time until it led."""
     began = time.process_time()
     settings = RaftSettings("n1", data_dir=Path(directory), snapshot_every=every)
-    log: Log = RaftThread(settings, machine, keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
+    log: Log = RaftThread(settings, machine, keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy())
     await log.start()
     await log.changed(leads, seen=False)
     return log, time.process_time() - began

@@ -9,6 +9,7 @@ import pytest
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.errors import Corrupt
 from caserver.server.internode.addresses import ServerAddress
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.cluster.streams_test import WITHIN, until
@@ -25,7 +26,7 @@ class Servers:
         peers = {each: self.addresses[each] for each in blocks}
         bind, data_dir = self.addresses[name][:2], self.directory / (directory or name)
         settings = RaftSettings(name, peers, bind, multiplier=1.5, data_dir=data_dir, rejoin=rejoin)
-        node = RaftThread(settings, Register(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
+        node = RaftThread(settings, Register(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy())
         await node.start()
         self.nodes[name] = node
         return node

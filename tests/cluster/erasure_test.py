@@ -9,6 +9,7 @@ from pathlib import Path
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership, Seals
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from caserver.server.state.machine.sealing import erases
@@ -50,7 +51,7 @@ async def started(directory: Path) -> list[Node]:
         node: Node = RaftThread(
             settings,
             CAStateMachine(),
-            keyring=Keyring([b"k" * 32]),
+            keys=RaftKeys(Keyring([b"k" * 32])),
             clock=SystemClock(),
             entropy=SystemEntropy(),
             seals=Seals(lambda _: frozenset(), lambda _: frozenset(), erases),

@@ -12,6 +12,7 @@ from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.errors import Corrupt, NotLeader
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership, NotCommitted, Seals
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.testkit.rigs.raftlab import Register, corrupting
@@ -59,7 +60,7 @@ class Cluster:
             snapshot_every=50,
         )
         node: Thread = RaftThread(
-            settings, machine or Register(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy()
+            settings, machine or Register(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy()
         )
         await node.start()
         assert node.address is not None
@@ -204,7 +205,9 @@ async def _another_leader(cluster: Cluster) -> Thread:
 @pytest.mark.parametrize("in_memory", [True, False])
 async def test_a_single_server_is_ready_at_once(tmp_path: Path, in_memory: bool):
     settings = RaftSettings(node="only", data_dir=None if in_memory else tmp_path)
-    node: Thread = RaftThread(settings, Register(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
+    node: Thread = RaftThread(
+        settings, Register(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy()
+    )
     await node.start()
     assert node.leadership.is_leader
     assert await node.propose("x") == Committed(1)
@@ -215,7 +218,7 @@ async def test_a_single_server_is_ready_at_once(tmp_path: Path, in_memory: bool)
 
 async def test_waiters_on_the_main_loop_are_woken_and_each_selector_runs_once_for_all_of_them():
     node: Thread = RaftThread(
-        RaftSettings(node="only"), Register(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy()
+        RaftSettings(node="only"), Register(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy()
     )
     await node.start()
     calls: list[int] = []
@@ -236,7 +239,7 @@ async def test_waiters_on_the_main_loop_are_woken_and_each_selector_runs_once_fo
 async def test_a_directory_in_use_is_refused_at_the_start(tmp_path: Path):
     def make() -> Thread:
         settings = RaftSettings(node="only", data_dir=tmp_path)
-        return RaftThread(settings, Register(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
+        return RaftThread(settings, Register(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy())
 
     first, second = make(), make()
     await first.start()
@@ -250,7 +253,9 @@ async def test_an_address_in_use_is_named_at_the_start(cluster: Cluster):
     first = await cluster.start("a")
     assert first.address is not None
     settings = RaftSettings(node="b", peers=cluster.addresses, bind=first.address)
-    second: Thread = RaftThread(settings, Register(), keyring=KEYRING, clock=SystemClock(), entropy=SystemEntropy())
+    second: Thread = RaftThread(
+        settings, Register(), keys=RaftKeys(KEYRING), clock=SystemClock(), entropy=SystemEntropy()
+    )
     with pytest.raises(OSError, match=f"cannot listen for other servers on 127.0.0.1:{first.address[1]}"):
         await second.start()
     await second.stop()
@@ -267,7 +272,12 @@ async def test_a_server_without_the_key_of_a_stored_secret_does_not_start(tmp_pa
     def node(*secrets: bytes) -> Thread:
         settings = RaftSettings(node="a", data_dir=tmp_path / "a")
         return RaftThread(
-            settings, Register(), keyring=Keyring(secrets), clock=SystemClock(), entropy=SystemEntropy(), seals=SEALS
+            settings,
+            Register(),
+            keys=RaftKeys(Keyring(secrets)),
+            clock=SystemClock(),
+            entropy=SystemEntropy(),
+            seals=SEALS,
         )
 
     old, new = b"o" * 32, b"n" * 32

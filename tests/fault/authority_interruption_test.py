@@ -10,7 +10,6 @@ import pytest
 
 from caserver.errors import CaserverError, CommitUnknown
 from caserver.server.acl.permissions import Caller
-from caserver.server.authority.ca_keys import open_root_key
 from caserver.server.operations.ca import (
     DistrustRoot,
     InstallChain,
@@ -23,6 +22,7 @@ from caserver.server.operations.ca import (
 )
 from caserver.server.state.stored.commands import ActivateRoot, Initialize, SetConfiguration, SetIntermediate
 from tests.testkit.builders.company import Company
+from tests.testkit.builders.opened_keys import open_root_key
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, Killed, ManualClock, Tripwire, settle
 from tests.testkit.rigs.nodes import KEYRING, Node, active, build_node, operator_root, running, why_not

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.ports import Committed
 from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
 from caserver.server.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
@@ -54,17 +55,17 @@ class Recovered(Chaos):
 
     def _export(self, disk: MemoryDisk) -> Export:
         try:
-            return Export.decode(export(disk, Register(), KEYRING).encode(KEYS), KEYS)
+            return Export.decode(export(disk, Register(), StorageKeys(KEYRING)).encode(KEYS), KEYS)
         finally:
             disk.close()
 
     def _import(self, plan: Import, disk: MemoryDisk, node: str, names: str) -> MemoryDisk:
         try:
-            install(disk, plan, keyring=KEYRING, node=node, names=names)
+            install(disk, plan, keys=StorageKeys(KEYRING), node=node, names=names)
         except RecoveryRefused as exc:
             assert "goes further than every export" in str(exc)  # noqa: PT017 - a minority wrote more, which was never acknowledged
             disk = MemoryDisk()
-            install(disk, plan, keyring=KEYRING, node=node, names=names)
+            install(disk, plan, keys=StorageKeys(KEYRING), node=node, names=names)
         disk.close()
         disk.replace("marker", None)  # the lab marks voters with it
         return disk

@@ -12,6 +12,7 @@ import pytest
 from caserver.common.environment import InlineWorkers
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.snapshots import Backups
 from caserver.server.state.stored.model import RESTORE_IDLE, CAState
 from tests.contract.world import KEYRING, World, running
@@ -58,7 +59,7 @@ async def rig() -> AsyncIterator[Rig]:
         backups = Backups(
             world.log,
             world.node.leader,
-            keyring=KEYRING,
+            keys=SnapshotKeys(KEYRING),
             clock=world.clock,
             entropy=world.node.entropy,
             workers=InlineWorkers(),

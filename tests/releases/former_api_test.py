@@ -7,6 +7,7 @@ import pytest
 from caserver.cli import main
 from caserver.common.text.fields import Secret
 from caserver.server.api.documents import ca as documents
+from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.settings import configuration
 from caserver.server.state.stored import model
@@ -45,7 +46,9 @@ def test_the_configuration_says_what_comes_from_the_environment(given, sources):
     local = VaultLocal(address="https://vault.example.com", token=Secret("t"))
     parsed = parse_initial("vault", {"RootPKIPath": "r", "IntermediatePKIPath": "i", **given}, local=local)
     stored = model.Configuration(
-        stored=configuration.seal(parsed, KEYRING, bytes(12)), create_index=Index(1), modify_index=Index(1)
+        stored=configuration.seal(parsed, ConfigurationSeals(KEYRING), bytes(12)),
+        create_index=Index(1),
+        modify_index=Index(1),
     )
 
     shown = json.loads(documents.render(documents.Configuration.of(stored)))["Config"]

@@ -23,7 +23,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import public_key_der
-from caserver.server.authority.ca_keys import open_pending_key, open_root_key
 from caserver.server.operations.ca import MakeCSR
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Job, Login, Result
 from caserver.server.state.machine.codec import encode_state
@@ -31,6 +30,7 @@ from caserver.server.state.stored.model import CAState, KeyName
 from caserver.server.state.views.held_keys import key_of
 from caserver.server.state.views.lineage import lineage
 from tests.sim.disk import Death
+from tests.testkit.builders.opened_keys import open_pending_key, open_root_key
 from tests.testkit.doubles.token import MemoryToken
 from tests.testkit.judges.leaks import leaks
 

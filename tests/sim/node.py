@@ -25,7 +25,9 @@ from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.daemon.check_process import PAUSE
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.releases import Release
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.ca import LeavesSigned
@@ -296,7 +298,7 @@ class Life:
         addresses = AddressBook(self.name, self.node.blocks)
         keyring = self.keyring = self.node.keyring
         data = setting.parts.data_dir.open(
-            self.disk, keyring=keyring, node=self.name, names=self.node.blocks, rejoin=rejoin
+            self.disk, keys=StorageKeys(keyring), node=self.name, names=self.node.blocks, rejoin=rejoin
         )
         self.workers = SimWorkers(random.Random(hash_of(setting.seed, self.name, self.number, "workers")))
         log = self.log = SimLog(self.machine, clock=clock, workers=self.workers)
@@ -342,7 +344,7 @@ class Life:
             self.engine,
             self.journal,
             self.machine,
-            keyring=keyring,
+            keys=KeyIDs(keyring),
             seals=seals,
         )
         stored.require_held()

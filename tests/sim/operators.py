@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import Entry
 from caserver.server.raft.storage import recovery
 from caserver.server.state.machine.state_machine import CAStateMachine
@@ -65,7 +66,9 @@ class Operators:
         imported: list[str] = []
         try:
             for name in self.chance.sample(names, len(names)):
-                recovery.install(self._disk(name), plan, keyring=self.nodes[name].keyring, node=name, names=names)
+                recovery.install(
+                    self._disk(name), plan, keys=StorageKeys(self.nodes[name].keyring), node=name, names=names
+                )
                 imported.append(name)
         except recovery.RecoveryRefused:
             # A server has more entries than the exports. Follow the advice in the error: export it, too.
@@ -75,7 +78,9 @@ class Operators:
             for name in names:
                 if name in imported:
                     self.nodes[name].platter.clear()
-                recovery.install(self._disk(name), plan, keyring=self.nodes[name].keyring, node=name, names=names)
+                recovery.install(
+                    self._disk(name), plan, keys=StorageKeys(self.nodes[name].keyring), node=name, names=names
+                )
         self._imported(plan, exports, names)
 
     def _recover_with_any_list(self, fleet: Fleet) -> None:
@@ -96,7 +101,9 @@ class Operators:
             imported: list[str] = []
             with suppress(recovery.RecoveryRefused):  # a server has more entries than the exports
                 for name in self.chance.sample(names, len(names)):
-                    recovery.install(self._disk(name), plan, keyring=self.nodes[name].keyring, node=name, names=names)
+                    recovery.install(
+                        self._disk(name), plan, keys=StorageKeys(self.nodes[name].keyring), node=name, names=names
+                    )
                     imported.append(name)
                 self._imported(plan, exports, names)
                 return
@@ -118,7 +125,7 @@ class Operators:
 
     def _export(self, name: str) -> tuple[recovery.Export, list[Entry]]:
         """Return the export of a server, and its log."""
-        exported = recovery.export(self._disk(name), CAStateMachine(), self.nodes[name].keyring)
+        exported = recovery.export(self._disk(name), CAStateMachine(), StorageKeys(self.nodes[name].keyring))
         return exported, list(self.nodes[name].platter.durable.contents.entries)
 
     def _plan(self, exports: dict[str, tuple[recovery.Export, list[Entry]]]) -> recovery.Import:

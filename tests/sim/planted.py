@@ -60,7 +60,7 @@ def _with_journal(kind: type[Journal]) -> Parts:
     class Broken(DataDir):
         def load(self, *, on_fault: Callable[[OSError], None]) -> tuple[Journal, Snapshot | None]:
             snapshot = self.snapshots.load()
-            journal = kind(self._disk, keyring=self._keyring, owner=self.marker.owner, on_fault=on_fault)
+            journal = kind(self._disk, keys=self._keys, owner=self.marker.owner, on_fault=on_fault)
             journal.align(None if snapshot is None else (snapshot.previous, snapshot.last))
             return journal, snapshot
 

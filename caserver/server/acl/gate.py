@@ -6,12 +6,11 @@ copy may be outdated. A refusal is recorded with the accessor ID of the token, n
 
 from __future__ import annotations
 
-import hmac
 from collections.abc import Callable
 
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
-from caserver.errors import Corrupt, PermissionDenied, Unavailable
+from caserver.errors import PermissionDenied, Unavailable
 from caserver.server.acl.permissions import (
     SERVICE_WRITE,
     Caller,
@@ -23,15 +22,13 @@ from caserver.server.acl.permissions import (
 )
 from caserver.server.acl.refusals import Refusal, Refusals
 from caserver.server.config.acl_settings import ACLSettings, token_sha256
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.state.log import Log
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.stored.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, ServiceIdentity, Token
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.sealed import Sealed
 
-HMAC_KEY_PURPOSE = "acl/hmac-key"  # associated data of the sealed key for token hashes
 DENIED = "Permission denied"  # Consul's text; clients look for it
 UNKNOWN_ACCESSOR = "unknown"  # of a token that does not exist or cannot be checked
 UNKNOWN_TOKEN = "ACL not found"  # noqa: S105 - likewise
@@ -41,16 +38,15 @@ SHA256_LEVEL = 3  # servers below it do not find a token that was created from i
 class TokenHasher:
     """Hashes the secrets of tokens; the state stores only the hashes."""
 
-    def __init__(self, keyring: Keyring) -> None:
-        self._keyring = keyring
-        self._opened: tuple[Sealed, bytes] | None = None
+    def __init__(self, key: TokenKey) -> None:
+        self._key = key
 
     def hash(self, state: CAState, secret: Secret) -> bytes:
         """Return the HMAC-SHA-256 of a secret; empty while the cluster has no key, Unavailable if the key cannot be opened.
 
         A secret that the state knows only by ``of_sha256`` keeps that hash. So its deletion holds for both settings.
         """
-        direct = self._hmac(state, secret.reveal().encode("utf-8", "surrogatepass"))
+        direct = self._key.mac(state, secret.reveal().encode("utf-8", "surrogatepass"))
         if _is_known(state, direct):
             return direct
         indirect = self.of_sha256(state, token_sha256(secret))
@@ -58,26 +54,11 @@ class TokenHasher:
 
     def of_sha256(self, state: CAState, sha256: bytes) -> bytes:
         """Return the hash for a token of which only the SHA-256 is known."""
-        return self._hmac(state, b"\xff" + sha256)  # no UTF-8 has this byte, so the SHA-256 is not itself a token
-
-    def _hmac(self, state: CAState, message: bytes) -> bytes:
-        sealed = state.sealed_hmac_key
-        if sealed is None:
-            return b""
-        if self._opened is None or self._opened[0] != sealed:
-            try:
-                self._opened = (sealed, self._keyring.open(sealed, purpose=HMAC_KEY_PURPOSE))
-            except Corrupt as exc:
-                raise Unavailable(f"this server cannot check tokens: {exc}") from exc
-        return hmac.digest(self._opened[1], message, "sha256")
+        return self._key.mac(state, b"\xff" + sha256)  # no UTF-8 has this byte, so the SHA-256 is not itself a token
 
     def origin(self, state: CAState) -> str:
-        """Return a public name of the key, which identifies a CA.
-
-        It outlasts rotations, restores and changes of the cluster secret. An empty cluster has another one, even with the
-        same ClusterID and root.
-        """
-        return self._hmac(state, b"\0origin")[:8].hex()
+        """Return the public name of the key, which identifies a CA."""
+        return self._key.origin(state)
 
 
 def _is_known(state: CAState, secret_hash: bytes) -> bool:

@@ -22,7 +22,7 @@ from caserver.server.acl.refusals import Refusal
 from caserver.server.audit.changes import ROUTINE, described
 from caserver.server.audit.recent import RecentEvents
 from caserver.server.audit.trail import Trail
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignForClients
 from caserver.server.operations.cluster import LeadershipMoved
 from caserver.server.operations.jwts import JWTSigned, SignJWT
@@ -47,13 +47,13 @@ class Audit:
     """Writes events to the trail, if there is one, and keeps recent changes and refusals."""
 
     def __init__(
-        self, trail: Trail | None, *, recent: RecentEvents, accessor: Callable[[Caller], str], keyring: Keyring
+        self, trail: Trail | None, *, recent: RecentEvents, accessor: Callable[[Caller], str], comparer: SecretComparer
     ) -> None:
         """``accessor`` returns the accessor ID of a caller's token."""
         self._trail = trail
         self._recent = recent
         self._accessor = accessor
-        self._keyring = keyring
+        self._comparer = comparer
         self._delivered: dict[tuple[int, str, str], None] = {}  # oldest first
 
     @property
@@ -97,7 +97,7 @@ class Audit:
 
     def of_log(self, log: Log) -> Log:
         """Wrap ``log`` to write a line for each change."""
-        return _RecordedLog(log, self, self._keyring)
+        return _RecordedLog(log, self, self._comparer)
 
     def changed(self, who: Mapping[str, str], fields: Mapping[str, object]) -> None:
         """Write a change; ``who`` is empty if the server itself made it."""
@@ -162,10 +162,10 @@ class Audit:
 class _RecordedLog:
     """A log that writes each change to the trail."""
 
-    def __init__(self, log: Log, audit: Audit, keyring: Keyring) -> None:
+    def __init__(self, log: Log, audit: Audit, comparer: SecretComparer) -> None:
         self._log = log
         self._audit = audit
-        self._keyring = keyring
+        self._comparer = comparer
 
     @property
     def state(self) -> CAState:
@@ -191,7 +191,7 @@ class _RecordedLog:
             request_id, who = _caller.get()
             if getattr(command, "request_id", request_id) != request_id:
                 who = {}  # the request completes the change of another one first
-            self._audit.changed(who, described(command, before, after, self._keyring))
+            self._audit.changed(who, described(command, before, after, self._comparer))
         return outcome
 
     async def barrier(self, *, deadline: float = 5.0) -> None:

@@ -12,13 +12,13 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from hashlib import blake2b
 from typing import NamedTuple
 
 import msgspec
 
+from caserver.server.keys.audit_keys import AuditKey
+
 OPENED = "trail opened"
-_MAC_BYTES = 16
 _LINE = re.compile(rb'(\{"seq":([0-9]{1,18}),.*),"mac":"([0-9a-f]{32})"\}')
 
 _encode = msgspec.json.Encoder().encode
@@ -49,21 +49,16 @@ def record(at: datetime, event: str, fields: Mapping[str, object]) -> bytes:
     return _encode_in_ascii(members).encode()
 
 
-def sealed(key: bytes, end: End, records: Iterable[bytes]) -> list[bytes]:
+def sealed(key: AuditKey, end: End, records: Iterable[bytes]) -> list[bytes]:
     """Return the lines that follow ``end``, each with its line break."""
     seq, mac = end
     lines = []
     for each in records:
         seq += 1
         body = b'{"seq":%d,%b' % (seq, each[1:-1])
-        mac = mac_of(key, mac, body)
+        mac = key.mac(mac, body)
         lines.append(b'%b,"mac":"%b"}\n' % (body, mac.encode()))
     return lines
-
-
-def mac_of(key: bytes, before: str, body: bytes) -> str:
-    """Return the MAC of a line in hex; ``before`` is the MAC of the previous line."""
-    return blake2b(before.encode() + body, key=key, digest_size=_MAC_BYTES).hexdigest()
 
 
 def parse(line: bytes) -> Line | None:

@@ -12,18 +12,17 @@ from enum import Enum, auto
 from typing import Any, assert_never, get_args
 
 import structlog
-from msgspec import structs, to_builtins
+from msgspec import Struct, structs, to_builtins
 
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.pki.certificates import der_fingerprint
 from caserver.server.acl.auth_methods import public_part
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.state.machine.claims import NO_GRANT, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.federation_apply import partner_named
 from caserver.server.state.machine.members import MEMBERS, Audit
 from caserver.server.state.machine.rows import require_rows
-from caserver.server.state.settings.configuration import secret_purpose
 from caserver.server.state.stored.acl import Policy, Token
 from caserver.server.state.stored.commands import (
     AbortChange,
@@ -82,6 +81,7 @@ from caserver.server.state.stored.commands import (
 from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.sealed import Sealed
 
 TEXT_MAX = 2000  # characters of a value
 # Leaves have their own lines. The other commands change no settings.
@@ -130,7 +130,13 @@ require_rows(
 _OMITTED = {name: getattr(CAState(), name) for name, member in MEMBERS.items() if member.audit is Audit.OMITTED}
 
 
-def described(command: Command, before: CAState, after: CAState | None, keyring: Keyring) -> dict[str, object]:
+class _SealedSetting(Struct, frozen=True):
+    """A secret of the CA configuration. The audit trail cannot open it."""
+
+    value: Sealed
+
+
+def described(command: Command, before: CAState, after: CAState | None, comparer: SecretComparer) -> dict[str, object]:
     """Return the fields of the line about a command; ``after`` is None if the outcome is unknown."""
     subject = _subject(command)
     fields: dict[str, object] = {"operation": type(command).__name__, **subject}
@@ -140,16 +146,25 @@ def described(command: Command, before: CAState, after: CAState | None, keyring:
         return {**fields, "outcome": "unknown"}
     try:
         topic = _TOPICS[type(command)]
-        old, new = _settings(topic, subject, before, keyring), _settings(topic, subject, after, keyring)
+        changed = _changed(_settings(topic, subject, before), _settings(topic, subject, after), comparer)
     except Exception:  # noqa: BLE001 - the change is in force, so its caller must not get an error
         _log.exception("the audit trail lacks the values of a change", operation=fields["operation"])
         return fields
-    changed = {
-        name: [_shown(old.get(name)), _shown(new.get(name))]
-        for name in {**old, **new}
-        if old.get(name) != new.get(name)
-    }
     return {**fields, "changed": changed} if changed else fields
+
+
+def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: SecretComparer) -> dict[str, list[object]]:
+    """Return the old and the new value of each setting that differs."""
+    changed = {}
+    for name in {**old, **new}:
+        former, present = old.get(name), new.get(name)
+        if isinstance(former, _SealedSetting) and isinstance(present, _SealedSetting):
+            is_same = comparer.is_same(name, former.value, present.value)
+        else:
+            is_same = former == present
+        if not is_same:
+            changed[name] = [_shown(former), _shown(present)]
+    return changed
 
 
 def _subject(command: Command) -> dict[str, Any]:
@@ -192,16 +207,16 @@ def _ca_subject(command: Command) -> dict[str, Any]:
             return {}
 
 
-def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState, keyring: Keyring) -> Mapping[str, object]:  # noqa: C901, PLR0911 - one case for each topic
+def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState) -> Mapping[str, object]:  # noqa: C901, PLR0911 - one case for each topic
     """Return the values of a topic in one state. ``subject`` names the token, host or other object of the command."""
     state = structs.replace(state, **_OMITTED)
     acl = state.acl
     match topic:
         case _Topic.CA:
-            return _authority(state, keyring)
+            return _authority(state)
         case _Topic.CLUSTER:
             counts = {"tokens": len(acl.tokens), "policies": len(acl.policies)}
-            return {**_authority(state, keyring), **counts, "mode": acl.mode and str(acl.mode)}
+            return {**_authority(state), **counts, "mode": acl.mode and str(acl.mode)}
         case _Topic.MODES:
             return {"level": state.level, "mode": acl.mode and str(acl.mode)}
         case _Topic.TOKEN:
@@ -302,7 +317,7 @@ def _policy(policy: Policy | None) -> Mapping[str, object]:
     }
 
 
-def _authority(state: CAState, keyring: Keyring) -> Mapping[str, object]:
+def _authority(state: CAState) -> Mapping[str, object]:
     found: dict[str, object] = {"roots": tuple(root.id for root in state.roots)}
     if state.pending_key:
         found["csr"] = state.pending_key.csr
@@ -316,15 +331,12 @@ def _authority(state: CAState, keyring: Keyring) -> Mapping[str, object]:
     if state.configuration is None:
         return found
     stored = state.configuration.stored
-    # The same secret looks different each time it is sealed, so the open values are compared.
-    secrets = {
-        name: Secret(keyring.open(value, purpose=secret_purpose(name)).decode()) for name, value in stored.secrets
-    }
+    secrets = {name: _SealedSetting(value) for name, value in stored.secrets}
     return {**found, "provider": stored.provider, **json.loads(stored.given), **secrets}
 
 
 def _shown(value: object) -> object:
-    if isinstance(value, Secret):
+    if isinstance(value, Secret | _SealedSetting):
         return REDACTED
     if isinstance(value, str) and len(value) > TEXT_MAX:
         return f"{value[:TEXT_MAX]}..."

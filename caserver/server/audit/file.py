@@ -17,7 +17,7 @@ from pathlib import Path
 from caserver.common.environment import Clock
 from caserver.server.audit.chain import OPENED, End, parse, record, sealed
 from caserver.server.config.audit_settings import STDOUT
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.audit_keys import AuditKeys
 
 _MODE = 0o600
 _BEGINNING = b'{"seq":'  # of every line; the first line may be torn within it
@@ -27,12 +27,12 @@ _TAIL = 1024 * 1024  # bytes at the end of a file that are searched for the last
 class AuditFile:
     """Appends records as sealed lines."""
 
-    def __init__(self, path: str, *, server: str, keyring: Keyring, clock: Clock) -> None:
+    def __init__(self, path: str, *, server: str, keys: AuditKeys, clock: Clock) -> None:
         """``path`` may be ``stdout``; ``server`` is this server's name."""
         self._path = None if path == STDOUT else Path(path)
         self._server = server
-        self._keyring = keyring
-        self._key_id, self._key = next(iter(keyring.audit_keys.items()))
+        self._keys = keys
+        self._key = keys.current()
         self._clock = clock
         self._descriptor: int | None = None
         self._end: End | None = None  # of the chain; None before the file was opened
@@ -70,9 +70,9 @@ class AuditFile:
         if self._descriptor is None or self._is_rotated(self._descriptor):
             self.close()
             self.open()
-        key_id, key = next(iter(self._keyring.audit_keys.items()))
-        if key_id != self._key_id:
-            self._key_id, self._key, self._unannounced = key_id, key, self._unannounced or b""
+        key = self._keys.current()
+        if key.key_id != self._key.key_id:
+            self._key, self._unannounced = key, self._unannounced or b""
         if self._unannounced is not None:
             torn = self._unannounced
             ending = b"\n" if torn and not torn.endswith(b"\n") else b""
@@ -82,7 +82,7 @@ class AuditFile:
 
     def _opened(self, torn: int) -> bytes:
         after = "" if self._end is None else self._end.mac
-        fields = {"server": self._server, "key": self._key_id, "after": after, "torn": torn}
+        fields = {"server": self._server, "key": self._key.key_id, "after": after, "torn": torn}
         return record(self._clock.now(), OPENED, fields)
 
     def _append(self, records: list[bytes], ending: bytes = b"") -> None:

@@ -14,7 +14,8 @@ from itertools import accumulate
 
 from msgspec import Struct, field
 
-from caserver.server.audit.chain import OPENED, End, Line, mac_of, parse
+from caserver.server.audit.chain import OPENED, End, Line, parse
+from caserver.server.keys.audit_keys import AuditKey
 
 _OPENED = re.compile(
     rb'.*?,"event":"'
@@ -52,7 +53,7 @@ class Part(Struct):
     notes: list[str] = field(default_factory=list)  # harmless, but an operator may want to know
 
 
-def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, bytes]) -> Part:
+def judge(name: str, lines: Iterable[bytes], keys: Mapping[str, AuditKey]) -> Part:
     """Check one file; ``lines`` have their line breaks, ``keys`` are the audit keys by key ID."""
     part = Part(name)
     torn = 0  # bytes since the last line with a MAC
@@ -102,7 +103,7 @@ def _is_torn(raw: bytes, end: End) -> bool:
     return raw != b"\n" and any(head.startswith(text[: len(head)]) for head in heads) and all(depths)
 
 
-def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str | None:
+def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, AuditKey]) -> str | None:
     """Return the fault of a line; None if it follows the line before it."""
     before, torn_before = part.end, 0
     opened = _OPENED.match(line.body)
@@ -128,7 +129,7 @@ def _fault(part: Part, line: Line, torn: int, keys: Mapping[str, bytes]) -> str 
             f"it has the sequence number {line.end.seq} instead of {before.seq + 1}: lines are missing, repeated or in "
             "another order"
         )
-    is_valid = any(mac_of(key, before.mac, line.body) == line.end.mac for key in keys.values())
+    is_valid = any(key.mac(before.mac, line.body) == line.end.mac for key in keys.values())
     return None if is_valid or part.missing_key is not None else f"it was changed (sequence number {line.end.seq})"
 
 

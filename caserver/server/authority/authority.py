@@ -64,7 +64,7 @@ from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.validity import validity_problems
 from caserver.server.authority.writes import Write, WriteHandlers
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -135,7 +135,7 @@ class Authority:
         log: Log,
         *,
         providers: Providers,
-        keyring: Keyring,
+        keys: LeaderKeys,
         clock: Clock,
         entropy: Entropy,
         workers: Workers,
@@ -163,7 +163,7 @@ class Authority:
         self._gate = gate
         self._reach = reach
         self._tokens = tokens
-        self._keys = CAKeys(providers, keyring)
+        self._keys = CAKeys(providers, keys)
         self._tasks = ExclusiveTasks(log, clock)
         self.clock_guard = ClockGuard(log, clock)
         self._health = ProviderHealth(log, keys=self._keys, clock=clock)
@@ -172,7 +172,7 @@ class Authority:
             log,
             authorize=lambda caller, service: self._authorize(caller, service, "SignJWT")[0],
             limiter=self._limiter,
-            keyring=keyring,
+            seals=keys.jwt,
             guard=self.clock_guard,
             clock=clock,
             entropy=entropy,
@@ -219,20 +219,20 @@ class Authority:
         self._signing_request = SigningRequest(
             tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )
-        self._restoration = Restoration(log, tasks=self._tasks, keyring=keyring, clock=clock)
+        self._restoration = Restoration(log, tasks=self._tasks, keys=keys.ids, clock=clock)
         self._maintenance = Maintenance(
             log,
             tasks=self._tasks,
             keys=self._keys,
             rotation=self._rotation,
             cleanups=self._cleanups,
-            resealing=Resealing(log, keyring=keyring, clock=clock, entropy=entropy),
+            resealing=Resealing(log, resealer=keys.resealer, clock=clock, entropy=entropy),
             health=self._health,
             guard=self.clock_guard,
             clock=clock,
         )
         self._jwt_keys = JWTKeys(
-            log, keyring=keyring, guard=self.clock_guard, clock=clock, entropy=entropy, workers=workers
+            log, seals=keys.jwt, guard=self.clock_guard, clock=clock, entropy=entropy, workers=workers
         )
         self._refresh = Refresh(log, download=download, clock=clock, entropy=entropy)
         self._start_error = ""  # why the CA did not start; empty if it did

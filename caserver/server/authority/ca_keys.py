@@ -5,50 +5,18 @@ Keys are always opened from the replicated state. So the leader signs only with 
 
 from __future__ import annotations
 
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_der_private_key
 from msgspec import Struct
 
-from caserver.common.text.fields import Secret
+from caserver.common.environment import Entropy
 from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
 from caserver.pki.certificates import describe
-from caserver.pki.keys import load_private_key
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.providers.ports import Cleanup, KeyDevice, Provider, Providers
-from caserver.server.state.machine.sealing import PENDING_KEY_PURPOSE
-from caserver.server.state.settings.configuration import CAConfiguration, open_stored
+from caserver.server.state.settings.configuration import CAConfiguration, open_stored, seal
 from caserver.server.state.stored.model import CARoot, CAState, Effective, KeyName, RootID, StoredConfiguration
-from caserver.server.state.stored.sealed import Sealed
+from caserver.server.state.stored.sealed import NONCE_BYTES
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
-
-NONCE_BYTES = 12
-
-
-def root_key_purpose(root_id: str) -> str:
-    """Return the associated data of a sealed root key; with it, the key opens only as the key of this root."""
-    return f"ca-root/{root_id}"
-
-
-def seal_root_key(key: Secret, keyring: Keyring, *, root_id: RootID, nonce: bytes) -> Sealed:
-    """Seal a CA key (PKCS#8 PEM) for the replicated state, as PKCS#8 DER."""
-    der = load_private_key(key, trusted=True).private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
-    return keyring.seal(der, purpose=root_key_purpose(root_id), nonce=nonce)
-
-
-def open_root_key(root: CARoot, keyring: Keyring) -> Secret | None:
-    """Open the key that signs the leaves of ``root``, as PKCS#8 PEM; None if the state lacks it. Corrupt if no cluster secret opens it."""
-    if root.sealed_key is None:
-        return None
-    der = keyring.open(root.sealed_key, purpose=root_key_purpose(root.id))
-    private = load_der_private_key(der, password=None, unsafe_skip_rsa_key_validation=True)  # checked before sealing
-    return Secret(private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode())
-
-
-def open_pending_key(state: CAState, keyring: Keyring) -> Secret | None:
-    """Open the key of the CSR, as PKCS#8 PEM; None if there is no CSR, or a device has the key."""
-    if not state.pending_key or state.pending_key.key_name:
-        return None
-    return Secret(keyring.open(state.pending_key.sealed_key, purpose=PENDING_KEY_PURPOSE).decode())
 
 
 class Issuer(Struct, frozen=True):
@@ -68,8 +36,10 @@ class Issuer(Struct, frozen=True):
 class CAKeys:
     """Opens the CA key in force, and builds providers for other configurations."""
 
-    def __init__(self, providers: Providers, keyring: Keyring) -> None:
-        self.keyring = keyring
+    def __init__(self, providers: Providers, keys: LeaderKeys) -> None:
+        self.seals = keys.ca
+        self.token_key = keys.tokens
+        self._configuration_seals = keys.configuration
         self.providers = providers
         self._cached: tuple[tuple[RootID, int, int], Issuer] | None = None
         self._chains: tuple[tuple[int, int], NewChains] | None = None
@@ -103,11 +73,15 @@ class CAKeys:
 
     def configuration(self, stored: StoredConfiguration) -> CAConfiguration:
         """Return a stored configuration with its secrets; InvalidConfig if its provider is unknown."""
-        return open_stored(stored, self.keyring, self.providers)
+        return open_stored(stored, self._configuration_seals, self.providers)
+
+    def sealed(self, configuration: CAConfiguration, entropy: Entropy) -> StoredConfiguration:
+        """Return the stored form of a configuration."""
+        return seal(configuration, self._configuration_seals, entropy.bytes(NONCE_BYTES))
 
     def provider(self, configuration: CAConfiguration, root: CARoot | None, state: CAState) -> Provider:
         """Build a provider of the CA in ``state``: for a new configuration, or for ``root``."""
-        key = None if root is None else open_root_key(root, self.keyring)
+        key = None if root is None else self.seals.open_root_key(root)
         trust_domain, cluster_id = state.trust_domain or "", state.cluster_id or ""
         build = self.providers[configuration.provider].build
         return build(configuration, trust_domain=trust_domain, cluster_id=cluster_id, root=root, signing_key=key)

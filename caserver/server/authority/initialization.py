@@ -17,21 +17,19 @@ from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnav
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from, signing_uri
-from caserver.server.acl.gate import HMAC_KEY_PURPOSE
-from caserver.server.authority.ca_keys import NONCE_BYTES, CAKeys
+from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.intent import check_index
 from caserver.server.authority.rotation.plan import require_own_path
 from caserver.server.authority.upgrade import raise_level
 from caserver.server.operations.ca import ChangeConfiguration
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.log import Log, submit
-from caserver.server.state.settings.configuration import CAConfiguration, parse_update, seal
+from caserver.server.state.settings.configuration import CAConfiguration, parse_update
 from caserver.server.state.stored.commands import Initialize, InitializeWithDomain
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.levels import common_level, require_level_for
 
-HMAC_KEY_BYTES = 32
 INSPECT_TIMEOUT = 30.0  # seconds
 REMEDY = (
     "the CA is not initialized: correct ca_config in the files of all servers and run `caserver reload` there, or write a "
@@ -101,13 +99,12 @@ class Initialization:
         for pem in filter(None, (*inspection.chain, inspection.root_pem)):
             if faults := dns_name_faults(pem, configuration.effective.leaf_domains):
                 raise InvalidConfig(fault_text(faults))
-        hmac_key, nonce = self._entropy.bytes(HMAC_KEY_BYTES), self._entropy.bytes(NONCE_BYTES)
-        keyring = self._keys.keyring
+        sealed_hmac_key = self._keys.token_key.generate(self._entropy)
         command = Initialize(
             at=epoch_seconds(self._clock),
             cluster_id=cluster_id,
-            configuration=seal(configuration, keyring, self._entropy.bytes(NONCE_BYTES)),
-            sealed_hmac_key=keyring.seal(hmac_key, purpose=HMAC_KEY_PURPOSE, nonce=nonce),
+            configuration=self._keys.sealed(configuration, self._entropy),
+            sealed_hmac_key=sealed_hmac_key,
         )
         if chosen:
             command = InitializeWithDomain(**structs.asdict(command), trust_domain=chosen)

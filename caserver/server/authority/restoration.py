@@ -17,7 +17,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.barred_roots import checked_restore
 from caserver.server.authority.writes import Attempt, Write, WriteHandlers
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.operations.cluster import (
     AbortRestore,
     AdmitRestore,
@@ -47,10 +47,10 @@ class Restoration:
     Conflict: another restore is in progress, or this one was given up. InvalidArchive: the snapshot is refused.
     """
 
-    def __init__(self, log: Log, *, tasks: ExclusiveTasks, keyring: Keyring, clock: Clock) -> None:
+    def __init__(self, log: Log, *, tasks: ExclusiveTasks, keys: KeyIDs, clock: Clock) -> None:
         self._log = log
         self._tasks = tasks
-        self._keyring = keyring
+        self._keys = keys
         self._clock = clock
         self.write_handlers: WriteHandlers = {
             StageRestore: lambda write, request: write.once(partial(self._stage, write, request), repeated=_done),
@@ -68,7 +68,7 @@ class Restoration:
     async def _stage(self, write: Write, request: StageRestore, attempt: Attempt) -> RestoreProgress:
         caller = attempt.caller
         if request.number == 0:
-            require_keys(request.key_ids, self._log.leadership, self._keyring)
+            require_keys(request.key_ids, self._log.leadership, self._keys)
             _log.info("restore started", source=caller.source, request_id=caller.request_id)
         command = RestoreChunk(
             request_id=caller.request_id,
@@ -89,7 +89,7 @@ class Restoration:
     async def _commit(self, write: Write, request: CommitRestore, attempt: Attempt) -> RestoreProgress:
         state, caller = attempt.state, attempt.caller
         if state.restoring is not None and state.restoring.request_id == caller.request_id:
-            require_keys(state.restoring.key_ids, self._log.leadership, self._keyring)
+            require_keys(state.restoring.key_ids, self._log.leadership, self._keys)
             # Again, because a root may have been distrusted while the pieces arrived.
             # Without the ACLs, which do not matter here and may take a second.
             ours, theirs = (replace(each, acl=ACLState()) for each in (state, state.restoring.state))
@@ -121,10 +121,10 @@ class Restoration:
                 raise InvalidArchive(f"the snapshot cannot be restored, nothing has changed: {detail}")
 
 
-def require_keys(key_ids: tuple[str, ...], leadership: Leadership, keyring: Keyring) -> None:
+def require_keys(key_ids: tuple[str, ...], leadership: Leadership, own: KeyIDs) -> None:
     """Raise InvalidArchive if a server lacks a key that the snapshot needs."""
     held = {name: report.held for name, report in reports(leadership).items() if report is not None}
-    held[leadership.node] = keyring.key_ids
+    held[leadership.node] = own.key_ids
     for name, keys in sorted(held.items()):
         missing = sorted(set(key_ids) - set(keys))
         if missing:

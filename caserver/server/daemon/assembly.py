@@ -44,8 +44,12 @@ from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
 from caserver.server.daemon.backup_schedule import BackupSchedule
 from caserver.server.daemon.health import Health, Problem, Validity, trust_problems
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
+from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SecretComparer, SnapshotKeys
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -138,12 +142,12 @@ def assemble(
         return await backups.save(log.state)
 
     guard = BackupGuard(
-        log, own_backups or {}, confirm=lambda: confirm(node, consistent=True), keyring=keyring, clock=clock
+        log, own_backups or {}, confirm=lambda: confirm(node, consistent=True), keys=SnapshotKeys(keyring), clock=clock
     )
     schedule = BackupSchedule(
-        log, confirmed_snapshot, keyring=keyring, clock=clock, disk=backup_disk or workers, trail=trail
+        log, confirmed_snapshot, keys=SnapshotKeys(keyring), clock=clock, disk=backup_disk or workers, trail=trail
     )
-    hasher, refusals = TokenHasher(keyring), Refusals(clock, report)
+    hasher, refusals = TokenHasher(TokenKey(keyring)), Refusals(clock, report)
     gate = Gate(
         log,
         settings=lambda: settings().acl,
@@ -153,7 +157,7 @@ def assemble(
         datacenter=config.datacenter,
     )
     recent = RecentEvents(clock, server=config.node_name)
-    audit = Audit(trail, recent=recent, accessor=gate.accessor, keyring=keyring)
+    audit = Audit(trail, recent=recent, accessor=gate.accessor, comparer=SecretComparer(keyring))
     audited_log = audit.of_log(log)
     writes = ACLWrites(audited_log, gate=gate, clock=clock)
     tokens = Tokens(
@@ -181,7 +185,7 @@ def assemble(
     authority: Authority = Authority(
         audited_log,
         providers=providers,
-        keyring=keyring,
+        keys=LeaderKeys(keyring),
         clock=clock,
         entropy=entropy,
         workers=workers,
@@ -273,7 +277,7 @@ def assemble(
         log,
         raft,
         clock=clock,
-        keyring=keyring,
+        keys=KeyIDs(keyring),
         certificate=certificate,
         problems=lambda: (*problems(), *upkeep.problems, *authority.problems_of_others(named=False)),
         expiries=expiries,
@@ -283,7 +287,7 @@ def assemble(
     backups = Backups(
         log,
         leader,
-        keyring=keyring,
+        keys=SnapshotKeys(keyring),
         clock=clock,
         entropy=entropy,
         workers=workers,

@@ -16,11 +16,10 @@ import structlog
 from caserver.common.environment import Clock, Workers, first, within
 from caserver.common.files import replacing
 from caserver.errors import CaserverError, Corrupt, NotLeader, Unavailable
-from caserver.server.acl.gate import TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.audit.audit import Execute
 from caserver.server.config.agent_config import AgentConfig
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, content, series_in
 from caserver.server.operations.request import Answer, Request
 from caserver.server.raft.storage.data_dir import DATA_FILES, FIRST_STATE, marker_hint
@@ -45,7 +44,7 @@ class Contradicted(Corrupt):
     """The backups of this server show that its data is lost or outdated."""
 
 
-async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, disk: Workers) -> OwnBackups:
+async def own_backups(config: AgentConfig, keys: SnapshotKeys, *, clock: Clock, disk: Workers) -> OwnBackups:
     """Read the newest backups of this server; none if their disk fails.
 
     Contradicted if the server would initialize a CA beside files with its name, unless a restore would refuse them.
@@ -55,7 +54,7 @@ async def own_backups(config: AgentConfig, keyring: Keyring, *, clock: Clock, di
         return {}
 
     def listed() -> list[tuple[str, BackupFiles, Path]]:
-        series = {ca: BackupFiles(directory, f"{node}-{ca}", keyring) for ca in series_in(directory, node)}
+        series = {ca: BackupFiles(directory, f"{node}-{ca}", keys) for ca in series_in(directory, node)}
         return [(ca, files, path) for ca, files in series.items() for path in files.paths()[:_TRIED]]
 
     found, backups, refused = [], dict[str, Backup](), 0
@@ -96,9 +95,9 @@ def _is_founding(config: AgentConfig, data_dir: Path) -> bool:
     return not (marker.get("cluster_id") or joins or (data_dir / FIRST_STATE).exists())
 
 
-def refuse_used_folder(state: CAState, backups: OwnBackups, keyring: Keyring) -> None:
+def refuse_used_folder(state: CAState, backups: OwnBackups, keys: SnapshotKeys) -> None:
     """Raise Contradicted if a cluster has begun with this restored state before, and has changed it since."""
-    backup = backups.get(ca_name(TokenHasher(keyring), state))
+    backup = backups.get(ca_name(keys, state))
     if backup is not None and backup.restored_index == state.restored_index and backup.index > state.index:
         raise Contradicted(
             f"the backup from `init -restore` was restored before, and {backup.path} has later changes. {_REMEDY}. "
@@ -128,13 +127,13 @@ class BackupGuard:
     """Holds the work of a leader back until a confirmed state has reached the backups of this server."""
 
     def __init__(
-        self, log: Log, backups: OwnBackups, *, confirm: Callable[[], Awaitable[None]], keyring: Keyring, clock: Clock
+        self, log: Log, backups: OwnBackups, *, confirm: Callable[[], Awaitable[None]], keys: SnapshotKeys, clock: Clock
     ) -> None:
         """``confirm`` returns when the local state is as new as that of the leader."""
         self._log = log
         self._backups = backups
         self._confirm = confirm
-        self._hasher = TokenHasher(keyring)
+        self._keys = keys
         self._clock = clock
         self._fault = ""
         self._judged = asyncio.Event()
@@ -194,7 +193,7 @@ class BackupGuard:
             return
         state, backup = self._log.state, None
         with suppress(Unavailable):  # ``KeyNotHeld`` reports that
-            backup = self._backups.get(ca_name(self._hasher, state))
+            backup = self._backups.get(ca_name(self._keys, state))
         if backup is not None and backup.is_ahead_of(state):
             self._fault = (
                 f"{backup.path} has index {backup.index}, but the cluster has only {state.index}: data_dir is an older "

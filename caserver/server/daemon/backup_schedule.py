@@ -18,12 +18,11 @@ from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, Workers, first
 from caserver.errors import CaserverError
 from caserver.pki.certificates import format_time
-from caserver.server.acl.gate import TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.audit.trail import Trail
 from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.health import Problem
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
 from caserver.server.operations.cluster import BackupsRead, ReadBackups
 from caserver.server.operations.table import Handlers
@@ -51,7 +50,7 @@ class BackupSchedule:
         log: Log,
         save: Callable[[], Awaitable[list[bytes]]],
         *,
-        keyring: Keyring,
+        keys: SnapshotKeys,
         clock: Clock,
         disk: Workers,
         trail: Trail | None,
@@ -59,11 +58,10 @@ class BackupSchedule:
         """``save`` returns a snapshot of a state that a quorum confirmed. Calls on ``disk`` may never return."""
         self._log = log
         self._save = save
-        self._keyring = keyring
+        self._keys = keys
         self._clock = clock
         self._disk = disk
         self._trail = trail
-        self._hasher = TokenHasher(keyring)
         self._settings = SnapshotSettings()
         self._moved = asyncio.Event()
         self._retry = RetryTimer(clock, CHECK, RETRY_MAX)
@@ -132,7 +130,7 @@ class BackupSchedule:
             self._last = self._regular = None
             self._note(await self._watched(self._disk.run(files.newest), disk), is_interim=False)
             self._files = files
-        current = self._last and self._last.essentials == essentials(self._log.state, self._keyring.key_ids[0])
+        current = self._last and self._last.essentials == essentials(self._log.state, self._keys.key_ids[0])
         is_interim = bool(current and self._regular and self._age(*self._regular) < self._settings.interval)
         if is_interim and not self._is_interim_due():
             return
@@ -160,8 +158,8 @@ class BackupSchedule:
         return decisions(state, self._sum[1]) != self._last.decisions
 
     def _files_in(self, directory: Path) -> BackupFiles:
-        ca = ca_name(self._hasher, self._log.state)
-        return BackupFiles(directory, f"{self._log.leadership.node}-{ca}", self._keyring)
+        ca = ca_name(self._keys, self._log.state)
+        return BackupFiles(directory, f"{self._log.leadership.node}-{ca}", self._keys)
 
     def _note(self, backup: Backup | None, *, is_interim: bool) -> None:
         """Remember the last good backup. One from the future has an unknown age, and does not count."""

@@ -45,7 +45,11 @@ from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, 
 from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.secret_change import SecretChange
 from caserver.server.daemon.supervision import Supervisor
+from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
+from caserver.server.keys.node_identity import NodeIdentity
+from caserver.server.keys.raft_keys import RaftKeys
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage.data_dir import REMOVED, Removed
@@ -136,7 +140,7 @@ class _Agent:
             check_files(config.tls)
         restored = None if self._restore is None else begin_from_snapshot(config, self._restore, entropy)
         keyring = keyring_of(config, entropy)
-        backups = await own_backups(config, keyring, clock=clock, disk=DetachedWorkers())
+        backups = await own_backups(config, SnapshotKeys(keyring), clock=clock, disk=DetachedWorkers())
         restored = begin_from_folder(config, backups, entropy) or restored
         backups = since_beginning(config.data_dir, backups)
         self._settings = Reloading(
@@ -144,11 +148,14 @@ class _Agent:
         )
         listeners, waiting = len(self._settings.endpoints.listeners), config.limits.http_max_blocked_queries
         shares = Shares.of(raise_limit(), listeners=listeners, waiting=waiting)
-        trail = await start_trail(config, stack, self._supervisor, keyring=keyring, clock=clock)
+        trail = await start_trail(config, stack, self._supervisor, keys=AuditKeys(keyring), clock=clock)
         if trail is not None and restored is not None:
             trail.write("change", operation="RestoreAtStart", **restored)
-        log = await start_log(config, stack, keyring=keyring, clock=clock, entropy=entropy)
-        channel = channel_to_peers(config, keyring, log, connections=shares.for_peers) if config.peers else None
+        log = await start_log(config, stack, keys=RaftKeys(keyring), clock=clock, entropy=entropy)
+        channel = None
+        if config.peers:
+            identity = NodeIdentity(keyring, config.node_name)
+            channel = channel_to_peers(config, identity, log, connections=shares.for_peers)
         secrets = self._settings.secrets = SecretChange(
             keyring, log, channel, data_dir=config.data_dir, clock=clock, workers=workers
         )

@@ -19,7 +19,6 @@ from caserver.server.config.listener_tls import read_certificate
 from caserver.server.config.tls_settings import TLSFiles
 from caserver.server.daemon.health import Validity
 from caserver.server.keys.https_ca import HttpsCA, day_of
-from caserver.server.keys.keyring import Keyring
 
 
 class Stamp(Struct, frozen=True):
@@ -40,7 +39,9 @@ class Endpoints(Struct, frozen=True):
     client_cas: tuple[str, ...] = ()  # PEM
 
 
-def read_endpoints(config: AgentConfig, keyring: Keyring, now: datetime, client_cas: tuple[str, ...] = ()) -> Endpoints:
+def read_endpoints(
+    config: AgentConfig, https_ca: HttpsCA, now: datetime, client_cas: tuple[str, ...] = ()
+) -> Endpoints:
     """Read or issue the certificate, and read the CAs unless they are given; InvalidConfig names every unusable file."""
     http = config.http
     restrictions = Restrictions(http.block_endpoints, http.write_from, http.response_headers)
@@ -49,7 +50,7 @@ def read_endpoints(config: AgentConfig, keyring: Keyring, now: datetime, client_
     stamp = tls_stamp(config.tls, now)  # first, so that a change during the read is noticed later
     if client_cas:
         stamp = Stamp(stamp.day)  # without the files, so that the next check reads them again
-    found = read_certificate(config.tls, _issued(config, config.tls, keyring, now), client_cas)
+    found = read_certificate(config.tls, _issued(config, config.tls, https_ca, now), client_cas)
     listeners, hosts = _listeners(config, found.context), _hosts(config, found.names)
     return Endpoints(listeners, hosts, restrictions, found.validity, stamp, found.client_cas)
 
@@ -72,10 +73,10 @@ def _version(file: Path) -> tuple[int, int, int] | None:
     return found.st_ino, found.st_size, found.st_ctime_ns
 
 
-def _issued(config: AgentConfig, tls: TLSFiles, keyring: Keyring, now: datetime) -> tuple[str, Secret] | None:
+def _issued(config: AgentConfig, tls: TLSFiles, https_ca: HttpsCA, now: datetime) -> tuple[str, Secret] | None:
     if tls.cert_file is not None:
         return None
-    return HttpsCA(keyring).issue(config.https_names(), now, SystemEntropy())
+    return https_ca.issue(config.https_names(), now, SystemEntropy())
 
 
 def _listeners(config: AgentConfig, context: SSLContext | None) -> tuple[Listener, ...]:

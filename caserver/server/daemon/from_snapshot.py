@@ -23,7 +23,10 @@ from caserver.server.daemon.backup_guard import OwnBackups, refuse_used_folder
 from caserver.server.daemon.own_secret import SECRET_FILE, keyring_of, known_keyring
 from caserver.server.imports.consul.records import Records
 from caserver.server.imports.consul.takeover import Takeover
+from caserver.server.keys.bundles import TakeoverKeys
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import Meta, read
 from caserver.server.node.snapshots import verified
 from caserver.server.node.unpacking import open_snapshot
@@ -69,16 +72,18 @@ def begin_from_snapshot(
         snapshot = _read(file, config, None)
         keyring = keyring_of(config, entropy)
     with closing(PosixDisk(config.data_dir)) as disk:
-        if config.rejoin or not recovery.is_new(disk, keyring):
+        if config.rejoin or not recovery.is_new(disk, StorageKeys(keyring)):
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
             _log.warning("ignored -restore", reason=f"{reason}; remove the flag" if backups is None else reason)
             return None
         meta, saved = snapshot or _read(file, config, keyring)
         # No clock and no name of a file: all servers must compute the same bytes.
-        state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(keyring), 0)
-        refuse_used_folder(state, backups or {}, keyring)
+        state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(TakeoverKeys(keyring)), 0)
+        refuse_used_folder(state, backups or {}, SnapshotKeys(keyring))
         names = {config.node_name, *config.peers}
-        recovery.begin(disk, encode_state(state), state.cluster_id, keyring=keyring, node=config.node_name, names=names)
+        recovery.begin(
+            disk, encode_state(state), state.cluster_id, keys=StorageKeys(keyring), node=config.node_name, names=names
+        )
     fields: dict[str, object] = {
         "file": str(file),
         "saved": meta.saved_at and format_time(meta.saved_at),
@@ -91,7 +96,7 @@ def begin_from_snapshot(
     return fields
 
 
-def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Meta, Callable[[Keyring], CAState]]:
+def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Meta, Callable[[TakeoverKeys], CAState]]:
     """Verify a snapshot; return its description, and the function that gives its state."""
     records = Records()
     try:
@@ -104,7 +109,7 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
                 "-restore needs the secret of the cluster that saved the snapshot: set cluster_secret. "
                 f"A single server had it in the file {SECRET_FILE} in its data_dir"
             )
-        state = verified(meta, own, keyring).state
+        state = verified(meta, own, SnapshotKeys(keyring)).state
     except OSError as exc:
         raise InvalidConfig(f"-restore={file}: {exc.strerror}; name a snapshot that this user can read") from exc
     except InvalidArchive as exc:
@@ -112,7 +117,7 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
     return meta, lambda _: state
 
 
-def _of_consul(meta: Meta, records: Records, config: AgentConfig) -> Callable[[Keyring], CAState]:
+def _of_consul(meta: Meta, records: Records, config: AgentConfig) -> Callable[[TakeoverKeys], CAState]:
     connect = config.connect
     taken = Takeover(meta, records, config_formats(os.environ, connect.file_dir))
     if taken.datacenter != config.datacenter:

@@ -16,7 +16,7 @@ from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.servers import Degradation, Readiness
 from caserver.server.authority.upkeep.forecast import in_order, notice
 from caserver.server.internode.addresses import add_peer_command
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, Raft
@@ -45,7 +45,7 @@ class Health:
         raft: Raft,
         *,
         clock: Clock,
-        keyring: Keyring,
+        keys: KeyIDs,
         certificate: Callable[[], Validity | None],
         problems: Callable[[], Sequence[Problem]],
         expiries: Callable[[], Sequence[Expiry]],
@@ -61,7 +61,7 @@ class Health:
         self._log = log
         self._raft = raft
         self._clock = clock
-        self._keyring = keyring
+        self._keys = keys
         self._certificate = certificate
         self._problems = problems
         self._expiries = expiries
@@ -121,7 +121,7 @@ class Health:
         if silent_for > STALLED_AFTER:
             ready = False
             found.append(("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs"))
-        if missing := keys_in_state(self._log.state).difference(self._keyring.key_ids):
+        if missing := keys_in_state(self._log.state).difference(self._keys.key_ids):
             ready = False
             keys = ", ".join(sorted(missing))
             found.append(("KeyNotHeld", f"secrets are sealed with key {keys}, which cluster_secret does not list here"))

@@ -16,8 +16,9 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.process import end_at_once
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.addresses import ServerAddress
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.node_identity import NodeIdentity
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.node import frames
 from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers
@@ -39,12 +40,12 @@ RaftLog = RaftThread[Command, CAState, Result]
 
 
 async def start_trail(
-    config: AgentConfig, stack: AsyncExitStack, supervisor: Supervisor, *, keyring: Keyring, clock: Clock
+    config: AgentConfig, stack: AsyncExitStack, supervisor: Supervisor, *, keys: AuditKeys, clock: Clock
 ) -> Trail | None:
     """Start the audit trail if one is configured; OSError if its file cannot be opened."""
     if config.audit.file is None:
         return None
-    file = AuditFile(config.audit.file, server=config.node_name, keyring=keyring, clock=clock)
+    file = AuditFile(config.audit.file, server=config.node_name, keys=keys, clock=clock)
     worker = ThreadWorkers(1)
     stack.callback(worker.close)
     await worker.run(file.open)
@@ -60,7 +61,7 @@ async def start_trail(
 
 
 async def start_log(
-    config: AgentConfig, stack: AsyncExitStack, *, keyring: Keyring, clock: Clock, entropy: Entropy
+    config: AgentConfig, stack: AsyncExitStack, *, keys: RaftKeys, clock: Clock, entropy: Entropy
 ) -> RaftLog:
     """Load the data directory and start the replicated log."""
     settings = RaftSettings(
@@ -79,7 +80,7 @@ async def start_log(
     log: RaftLog = RaftThread(
         settings,
         CAStateMachine(),
-        keyring=keyring,
+        keys=keys,
         clock=clock,
         entropy=entropy,
         cluster_id=lambda state: state.first_cluster_id,
@@ -101,7 +102,7 @@ async def start_log(
     return log
 
 
-def channel_to_peers(config: AgentConfig, keyring: Keyring, log: RaftLog, *, connections: int) -> Channel:
+def channel_to_peers(config: AgentConfig, identity: NodeIdentity, log: RaftLog, *, connections: int) -> Channel:
     """Return the channel by which servers forward requests to the leader."""
     from caserver.server.node.channel import Channel  # noqa: PLC0415 - aiohttp loads slowly; a single server does not need it
 
@@ -110,7 +111,6 @@ def channel_to_peers(config: AgentConfig, keyring: Keyring, log: RaftLog, *, con
         return None if address is None or name == config.node_name else (address.host, address.forward_port)
 
     bind = (config.bind_addr, config.ports.forward)
-    identity = NodeIdentity(keyring, config.node_name)
     return Channel(identity, address_of=address_of, bind=bind, connections=connections, detour_of=log.detour_of)
 
 

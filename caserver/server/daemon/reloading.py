@@ -21,6 +21,7 @@ from caserver.server.api.documents.agent import KeptSetting, Reloaded
 from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.daemon.endpoints import Endpoints, read_endpoints, tls_stamp
 from caserver.server.daemon.own_secret import known_keyring
+from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 
 TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
@@ -145,7 +146,7 @@ class Reloading:
             if stamp.day == self.endpoints.stamp.day:
                 raise
             # A lost file of CAs must not let the certificate expire. The next check reports the fault.
-            return read_endpoints(self.config, self._keyring, self._clock.now(), self.endpoints.client_cas)
+            return read_endpoints(self.config, HttpsCA(self._keyring), self._clock.now(), self.endpoints.client_cas)
         if found.certificate and not found.certificate[0] <= self._clock.now() < found.certificate[1]:
             begin, end = map(format_time, found.certificate)
             raise InvalidConfig(f"cert_file: the new certificate is only valid from {begin} to {end}")
@@ -171,10 +172,10 @@ class Reloading:
         if connect != current.connect:
             self._check_connect(config)
         keyring = _keyring_of(config) if "cluster_secrets" in applied else self._keyring
-        return config, found, keyring, read_endpoints(config, keyring, self._clock.now())
+        return config, found, keyring, read_endpoints(config, HttpsCA(keyring), self._clock.now())
 
     def _endpoints(self, config: AgentConfig) -> Endpoints:
-        return read_endpoints(config, self._keyring, self._clock.now())
+        return read_endpoints(config, HttpsCA(self._keyring), self._clock.now())
 
 
 def _keyring_of(config: AgentConfig) -> Keyring:

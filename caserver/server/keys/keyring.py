@@ -3,6 +3,8 @@
 A cluster secret is 32 random bytes in base64 (``caserver keygen``). HKDF-SHA-256 with separate labels derives the keys. The first
 secret of the list seals and signs; all of them open and verify, so a secret can be replaced while the cluster runs.
 
+Only this folder uses the keys of a ``Keyring``; other rooms get the narrow objects that ``__init__.py`` lists.
+
 A sealed value is ``key ID (8) | nonce (12) | ciphertext and tag`` with AES-256-GCM. Its purpose is authenticated, too: a sealed
 token cannot be used as a sealed key.
 """
@@ -24,10 +26,9 @@ from msgspec import Struct
 from caserver.common.environment import Entropy
 from caserver.errors import Corrupt
 from caserver.server.keys.file_keys import FileKey, FileKeys
-from caserver.server.state.stored.sealed import KEY_ID_BYTES, Sealed, sealed_key_id
+from caserver.server.state.stored.sealed import KEY_ID_BYTES, NONCE_BYTES, Sealed, sealed_key_id
 
 SECRET_BYTES = 32
-_NONCE_BYTES = 12
 # Order of P-256 (FIPS 186-5).
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
@@ -137,7 +138,7 @@ class Keyring:
 
     def seal(self, plaintext: bytes, *, purpose: str, nonce: bytes) -> Sealed:
         """Encrypt with the current key. ``nonce`` is 12 new random bytes; ``open`` needs the same ``purpose``."""
-        if len(nonce) != _NONCE_BYTES:
+        if len(nonce) != NONCE_BYTES:
             raise ValueError("a nonce has 12 bytes")
         current = self._all[0]
         return Sealed(current.key_id + nonce + current.cipher.encrypt(nonce, plaintext, purpose.encode()))
@@ -150,9 +151,9 @@ class Keyring:
                 f"a stored secret is sealed with key {sealed_key_id(value)}, which is not among the configured "
                 f"cluster_secret keys ({', '.join(self.key_ids)}); add the former secret to the cluster_secret list"
             )
-        nonce = value[KEY_ID_BYTES : KEY_ID_BYTES + _NONCE_BYTES]
+        nonce = value[KEY_ID_BYTES : KEY_ID_BYTES + NONCE_BYTES]
         try:
-            return held.cipher.decrypt(nonce, value[KEY_ID_BYTES + _NONCE_BYTES :], purpose.encode())
+            return held.cipher.decrypt(nonce, value[KEY_ID_BYTES + NONCE_BYTES :], purpose.encode())
         except (InvalidTag, ValueError) as exc:  # ValueError: truncated in the nonce
             raise Corrupt(
                 f"a stored secret ({purpose}) does not open: it was changed, or sealed for another purpose"

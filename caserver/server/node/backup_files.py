@@ -16,8 +16,7 @@ from msgspec import Struct
 
 from caserver.common.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
-from caserver.server.acl.gate import TokenHasher
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.snapshots import verify
 from caserver.server.state.stored.model import CAState
@@ -38,9 +37,9 @@ def essentials(state: CAState, key_id: str) -> tuple[object, ...]:
     return changed, distrusted, state.restored_index, state.acl.bootstrap_index, state.sealed_hmac_key, key_id
 
 
-def ca_name(hasher: TokenHasher, state: CAState) -> str:
+def ca_name(keys: SnapshotKeys, state: CAState) -> str:
     """Return the part of a file's name that tells CAs apart; Unavailable without the key of the state."""
-    return hasher.origin(state)[:8]
+    return keys.origin(state)[:8]
 
 
 def series_in(directory: Path, server: str) -> set[str]:
@@ -85,7 +84,7 @@ class BackupFiles(Struct, frozen=True):
 
     directory: Path
     series: str  # names the server and the CA
-    keyring: Keyring
+    keys: SnapshotKeys
 
     def newest(self) -> Backup | None:
         """Return the newest backup that a restore accepts; OSError if the directory fails."""
@@ -157,7 +156,7 @@ class BackupFiles(Struct, frozen=True):
                 f"a restore accepts only {archive.ARCHIVE_MAX >> 20} MiB; delete unused hosts and tokens"
             )
         access = AccessSum()
-        snapshot = verify(data, self.keyring, access.add)
+        snapshot = verify(data, self.keys, access.add)
         return Backup(
             path,
             at=datetime.fromisoformat(path.name.partition("-")[0]),

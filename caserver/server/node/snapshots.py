@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import io
 from collections.abc import Callable, Mapping
 
@@ -19,13 +18,10 @@ from msgspec import Struct, structs
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
-from caserver.server.acl.gate import TokenHasher
 from caserver.server.acl.permissions import Caller
-from caserver.server.authority.ca_keys import NONCE_BYTES
 from caserver.server.authority.restoration import require_keys
 from caserver.server.authority.rotation.barred_roots import checked_restore
-from caserver.server.authority.upkeep.resealing import purpose_of
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.archive import Making, Server
 from caserver.server.node.to_leader import LeaderClient
@@ -37,10 +33,9 @@ from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.login import HOST_METHOD, Host
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.sealed import Sealed, sealed_key_id
+from caserver.server.state.stored.sealed import NONCE_BYTES, Sealed, sealed_key_id
 from caserver.server.state.views.restore_report import RestoreReport, restore_report
 
-SEAL_PURPOSE = "snapshot"  # associated data of the sealed hash
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
 _REQUEST_ID_BYTES = 16
 _LOGGED_MAX = 100  # effects of one restore
@@ -65,7 +60,7 @@ class Backups:
         log: Log,
         leader: LeaderClient,
         *,
-        keyring: Keyring,
+        keys: SnapshotKeys,
         clock: Clock,
         entropy: Entropy,
         workers: Workers,
@@ -75,7 +70,7 @@ class Backups:
         """``servers`` returns Raft addresses (host:port) by name. ``piece`` is how many characters one command has."""
         self._log = log
         self._leader = leader
-        self._keyring = keyring
+        self._keys = keys
         self._clock = clock
         self._entropy = entropy
         self._workers = workers
@@ -94,7 +89,7 @@ class Backups:
             return making.finish(
                 term=self._log.leadership.term,
                 servers=[Server(name, address) for name, address in sorted(self._servers().items())],
-                seal=self._keyring.seal(making.state_hash, purpose=SEAL_PURPOSE, nonce=nonce),
+                seal=self._keys.seal_hash(making.state_hash, nonce=nonce),
                 now=self._clock.now(),
             )
 
@@ -104,8 +99,8 @@ class Backups:
 
     async def plan(self, data: bytes) -> RestoreReport:
         """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
-        snapshot = await self._workers.run(verify, data, self._keyring, _is_reported)
-        require_keys(snapshot.key_ids, self._log.leadership, self._keyring)
+        snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
+        require_keys(snapshot.key_ids, self._log.leadership, self._keys)
         return await self._workers.run(self._report, self._log.state, snapshot.state)
 
     async def restore(self, caller: Caller, data: bytes) -> tuple[int, RestoreReport]:
@@ -113,7 +108,7 @@ class Backups:
 
         InvalidArchive: nothing was changed.
         """
-        snapshot = await self._workers.run(verify, data, self._keyring, _is_reported)
+        snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
         report = await self._workers.run(self._report, self._log.state, snapshot.state)  # refuses before any piece
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
@@ -134,9 +129,9 @@ class Backups:
     def _report(self, state: CAState, snapshot: CAState) -> RestoreReport:
         now = epoch_seconds(self._clock)
         after = checked_restore(state, snapshot, self._log.leadership, now)
-        hasher, is_own = TokenHasher(self._keyring), False
+        is_own = False
         with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
-            is_own = hasher.origin(state) == hasher.origin(snapshot)
+            is_own = self._keys.origin(state) == self._keys.origin(snapshot)
         return restore_report(state, snapshot, after, now, is_own=is_own)
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
@@ -180,43 +175,41 @@ def decoded(encoded: bytes, keep: Keep = None) -> tuple[bytes, CAState]:
         raise archive.too_little_memory() from None
 
 
-def verify(data: bytes, keyring: Keyring, keep: Keep = lambda _: False) -> Verified:
+def verify(data: bytes, keys: SnapshotKeys, keep: Keep = lambda _: False) -> Verified:
     """Check a snapshot completely; InvalidArchive. ``keep`` little: to free many tokens stops all threads."""
-    return verified(*archive.read(io.BytesIO(data)), keyring, keep)
+    return verified(*archive.read(io.BytesIO(data)), keys, keep)
 
 
-def verified(meta: archive.Meta, encoded: bytes, keyring: Keyring, keep: Keep = None) -> Verified:
+def verified(meta: archive.Meta, encoded: bytes, keys: SnapshotKeys, keep: Keep = None) -> Verified:
     """Check the seal and the state of an unpacked snapshot; InvalidArchive."""
-    _check_seal(meta.seal, encoded, keyring)
+    _check_seal(meta.seal, encoded, keys)
     encoded, state = decoded(encoded, keep)
     if state.active_root is None:
         raise InvalidArchive("the snapshot contains no CA, because it was saved before there was one; use another one")
     key_ids = keys_in_state(state)
-    unknown = sorted(key_ids - set(keyring.key_ids))
+    unknown = sorted(key_ids - set(keys.key_ids))
     if unknown:
-        raise _unknown_key(", ".join(unknown), keyring)
+        raise _unknown_key(", ".join(unknown), keys)
     for name, value in sealed_values(state).items():
         try:
-            keyring.open(value, purpose=purpose_of(name))
+            keys.verify(name, value)
         except Corrupt as exc:
             raise InvalidArchive(f"the secret {name} in the snapshot cannot be opened: {exc}") from exc
     return Verified(meta, encoded, state, tuple(sorted(key_ids)))
 
 
-def _check_seal(seal: Sealed, encoded: bytes, keyring: Keyring) -> None:
+def _check_seal(seal: Sealed, encoded: bytes, keys: SnapshotKeys) -> None:
     if not seal:
         raise InvalidArchive("the snapshot has no seal: caserver did not save it, or it was altered")
-    if sealed_key_id(seal) not in keyring.key_ids:
-        raise _unknown_key(sealed_key_id(seal), keyring)
-    with contextlib.suppress(Corrupt):
-        if keyring.open(seal, purpose=SEAL_PURPOSE) == hashlib.sha256(encoded).digest():
-            return
-    raise InvalidArchive("the seal does not match the snapshot: it was altered after it was saved; use another one")
+    if sealed_key_id(seal) not in keys.key_ids:
+        raise _unknown_key(sealed_key_id(seal), keys)
+    if not keys.is_seal_of(seal, encoded):
+        raise InvalidArchive("the seal does not match the snapshot: it was altered after it was saved; use another one")
 
 
-def _unknown_key(key: str, keyring: Keyring) -> InvalidArchive:
+def _unknown_key(key: str, keys: SnapshotKeys) -> InvalidArchive:
     return InvalidArchive(
         f"the snapshot is sealed with key {key}, but cluster_secret has only "
-        f"{', '.join(keyring.key_ids)}: list the secret of the cluster that saved it after the current one on every "
+        f"{', '.join(keys.key_ids)}: list the secret of the cluster that saved it after the current one on every "
         "server, reload them, and restore again"
     )

@@ -7,7 +7,8 @@ from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from caserver.common.environment import PrivateKey, Workers
+from caserver.common.environment import Workers
+from caserver.server.keys.private_keys import SignOnlyKey
 
 _FAST_BITS = 256  # EC keys up to this size sign in microseconds on the event loop; other keys use a worker
 
@@ -17,8 +18,9 @@ T = TypeVar("T")
 class LocalKey:
     """Implements ``OpenKey``."""
 
-    def __init__(self, key: PrivateKey, workers: Workers) -> None:
-        self.key = key
+    def __init__(self, private: SignOnlyKey, workers: Workers) -> None:
+        self.private = private  # to seal it
+        self.key = key = private.signer
         self._workers = workers
         self._is_fast = not isinstance(key, rsa.RSAPrivateKey) and key.key_size <= _FAST_BITS
 

@@ -12,9 +12,9 @@ from typing import Protocol, TypeVar
 from msgspec import Struct, field
 
 from caserver.common.environment import PrivateKey
-from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LeafTemplate
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.state.settings.configuration import CAConfiguration, ConfigFormat
 from caserver.server.state.stored.model import CARoot, KeyName, RootID
 from caserver.server.state.views.lineage import Lineage
@@ -48,7 +48,7 @@ class Prepared(Struct, frozen=True):
     """Certificates of a provider that is ready to sign."""
 
     root_pem: str
-    signing_key: Secret | None  # of leaves, if the state is to keep it: PKCS#8 PEM
+    signing_key: SignOnlyKey | None  # of leaves, if the state is to keep it
     intermediates: tuple[str, ...] = ()  # PEM of those that the provider created, the issuer of leaves first
     warnings: tuple[str, ...] = ()
     backend: Backend = field(default_factory=dict)  # not empty if the provider keeps the key of the root
@@ -176,7 +176,7 @@ class ProviderFactory(ConfigFormat, Protocol):
         trust_domain: str,
         cluster_id: str,
         root: CARoot | None,
-        signing_key: Secret | None,
+        signing_key: SignOnlyKey | None,
     ) -> Provider:
         """Build a provider without I/O: for a new configuration, or for ``root`` and its open key.
 

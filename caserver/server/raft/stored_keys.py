@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Generic, TypeVar
 
 from caserver.errors import Corrupt
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.raft.engine import Engine
 from caserver.server.raft.entries import COMMAND, Entry
 from caserver.server.raft.ports import KeyReport, Seals, StateMachine
@@ -29,11 +29,11 @@ class StoredKeys(Generic[State]):
         journal: Journal,
         machine: StateMachine[Any, State, Any],
         *,
-        keyring: Keyring,
+        keys: KeyIDs,
         seals: Seals[State],
     ) -> None:
         self._engine, self._journal, self._machine, self._seals = engine, journal, machine, seals
-        self._held = keyring.key_ids
+        self._held = keys.key_ids
         self._scanned = (0, 0)  # index and term of the last entry that was read
         self._found: dict[int, frozenset[str]] = {}  # keys of each entry that holds a secret, by index
 
@@ -47,9 +47,9 @@ class StoredKeys(Generic[State]):
                 "until `caserver operator keyring status` says that it may go"
             )
 
-    def hold(self, keyring: Keyring) -> None:
+    def hold(self, keys: KeyIDs) -> None:
         """Report other keys from now on. The files must be stored under the first of them."""
-        self._held = keyring.key_ids
+        self._held = keys.key_ids
         self.update()
 
     def update(self) -> bool:

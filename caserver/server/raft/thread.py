@@ -23,8 +23,7 @@ from caserver.common.environment import Clock, Entropy, InlineWorkers, ThreadWor
 from caserver.errors import Corrupt, NotLeader, Unavailable
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import FIRST_FRAMES, Membership
-from caserver.server.keys.keyring import Keyring
-from caserver.server.keys.node_identity import NodeIdentity
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.elections import Timing
 from caserver.server.raft.engine import SNAPSHOT_EVERY, Engine, Proposal
 from caserver.server.raft.links.streams import Address, Streams
@@ -98,7 +97,7 @@ class RaftThread(Generic[Command, State, Result]):
         settings: RaftSettings,
         machine: StateMachine[Command, State, Result],
         *,
-        keyring: Keyring,
+        keys: RaftKeys,
         clock: Clock,
         entropy: Entropy,
         cluster_id: Callable[[State], str | None] = lambda _: None,
@@ -110,7 +109,7 @@ class RaftThread(Generic[Command, State, Result]):
 
         ``can_wait`` is for the ``Engine``.
         """
-        self._settings, self._machine, self._keyring = settings, machine, keyring
+        self._settings, self._machine, self._keys = settings, machine, keys
         self._clock, self._entropy, self._cluster_id, self._level = clock, entropy, cluster_id, level
         self._seals: Seals[State] = seals or Seals()
         self._can_wait = can_wait
@@ -252,7 +251,7 @@ class RaftThread(Generic[Command, State, Result]):
             return OutcomeUnknown("the Raft thread did not answer in time")
 
     async def rekey(self) -> None:
-        """Follow a change of the keyring: in the files, in the links and in the report of keys. A failure stops the log."""
+        """Follow a change of the cluster secrets: in the files, in the links and in the report of keys. A failure stops the log."""
         if self._rekey is not None and self._loop is not None and not self._is_over():
             await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._rekey(), self._loop))
 
@@ -331,7 +330,7 @@ class RaftThread(Generic[Command, State, Result]):
             names = {settings.node, *settings.peers}
             data = DataDir.open(
                 disk,
-                keyring=self._keyring,
+                keys=self._keys.storage,
                 node=settings.node,
                 names=names,
                 rejoin=settings.rejoin,
@@ -378,7 +377,7 @@ class RaftThread(Generic[Command, State, Result]):
         del snapshot  # as large as the stored state
         membership.removals = engine.members
         self._check_blocks(engine.members.servers, is_learner=data.marker.rejoining)
-        stored = StoredKeys(engine, journal, self._machine, keyring=self._keyring, seals=self._seals)
+        stored = StoredKeys(engine, journal, self._machine, keys=self._keys.storage, seals=self._seals)
         stored.require_held()
         stored.update()
 
@@ -389,7 +388,7 @@ class RaftThread(Generic[Command, State, Result]):
         async def rekey() -> None:
             while engine.compaction.writing and not log.failed.done():  # on another thread, with the former key
                 await self._clock.sleep(_WRITING_SECONDS)
-            log.act(lambda _: self._follow_keyring(data, journal, stored))
+            log.act(lambda _: self._follow_secrets(data, journal, stored))
 
         self._rekey = rekey
         log.start(engine, network, before_change=bind)
@@ -413,11 +412,11 @@ class RaftThread(Generic[Command, State, Result]):
             if streams is not None:
                 await streams.wait_closed()
 
-    def _follow_keyring(self, data: DataDir, journal: Journal, stored: StoredKeys[State]) -> None:
+    def _follow_secrets(self, data: DataDir, journal: Journal, stored: StoredKeys[State]) -> None:
         data.rekey(journal)
-        stored.hold(self._keyring)
+        stored.hold(self._keys.storage)
         if self._streams is not None:
-            self._streams.renew(NodeIdentity(self._keyring, self._settings.node))
+            self._streams.renew(self._keys.identity(self._settings.node))
 
     def _check_blocks(self, servers: tuple[str, ...], *, is_learner: bool) -> None:
         node, blocks = self._settings.node, self._settings.peers
@@ -455,7 +454,7 @@ class RaftThread(Generic[Command, State, Result]):
             settings.node,
             addresses,
             bind=settings.bind,
-            identity=NodeIdentity(self._keyring, settings.node),
+            identity=self._keys.identity(settings.node),
             membership=membership,
             receive=log.take,
             on_link=log.link,

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from caserver.errors import InvalidArchive
 from caserver.server.imports.consul.records import Records
 from caserver.server.imports.consul.takeover import Takeover
+from caserver.server.keys.bundles import TakeoverKeys
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node import archive
 from caserver.server.providers.registry import config_formats
@@ -43,7 +44,7 @@ def check(data: bytes) -> None:
     try:
         records.load(io.BytesIO(data).read)
         taken = Takeover(_META, records, _FORMATS)
-        state = replace(taken.state(taken.configuration(), _KEYRING), raised_to=HIGHEST_LEVEL)
+        state = replace(taken.state(taken.configuration(), TakeoverKeys(_KEYRING)), raised_to=HIGHEST_LEVEL)
     except InvalidArchive as exc:
         require_message(exc.detail)
         return

@@ -13,8 +13,8 @@ from immutables import Map
 from msgspec import structs
 
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SEAL_PURPOSE
 from caserver.server.node import archive
-from caserver.server.node.snapshots import SEAL_PURPOSE
 from caserver.server.state.log import submit
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit

@@ -15,6 +15,7 @@ from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.backup_guard import READ_WITHIN, Contradicted, own_backups, since_beginning
 from caserver.server.daemon.from_snapshot import begin_from_folder
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, series_in
 from caserver.server.operations.ca import RotateRoot
 from caserver.server.raft.storage.data_dir import FIRST_STATE, MARKER_FILE
@@ -39,7 +40,9 @@ def mark(directory, **fields):
 
 
 async def read(directory, keyring=KEYRING, **changes):
-    return await own_backups(settings(directory, **changes), keyring, clock=ManualClock(), disk=InlineWorkers())
+    return await own_backups(
+        settings(directory, **changes), SnapshotKeys(keyring), clock=ManualClock(), disk=InlineWorkers()
+    )
 
 
 def replayed(commands):
@@ -96,7 +99,7 @@ async def test_an_empty_server_starts_if_it_joins_or_the_backups_are_not_its_own
 async def test_a_hanging_disk_only_delays_the_start(tmp_path, history):
     clock, disk = ManualClock(), Disk()
     disk.hangs = True
-    reading = asyncio.ensure_future(own_backups(settings(tmp_path), KEYRING, clock=clock, disk=disk))
+    reading = asyncio.ensure_future(own_backups(settings(tmp_path), SnapshotKeys(KEYRING), clock=clock, disk=disk))
     await settle()
     await clock.advance(READ_WITHIN)
 
@@ -113,7 +116,7 @@ async def read_slowly(directory, slow):
                 await clock.sleep(2 * READ_WITHIN)
             return found
 
-    reading = asyncio.ensure_future(own_backups(settings(directory), KEYRING, clock=clock, disk=Slow()))
+    reading = asyncio.ensure_future(own_backups(settings(directory), SnapshotKeys(KEYRING), clock=clock, disk=Slow()))
     await settle()
     assert not reading.done()
     await clock.advance(2 * READ_WITHIN)
@@ -234,7 +237,7 @@ async def test_a_restored_folder_starts_beside_newer_backups_but_not_beside_its_
         restored = restored_state(CAState(), rig.log.state, 0)
         pieces = await rig.server.node.backups.save(replace(restored, index=restored.index + 1))
     (ca,) = series_in(tmp_path / "backups", "n1")
-    BackupFiles(tmp_path / "backups", f"n1-{ca}", KEYRING).add(pieces, rig.clock.now(), 9)
+    BackupFiles(tmp_path / "backups", f"n1-{ca}", SnapshotKeys(KEYRING)).add(pieces, rig.clock.now(), 9)
 
     with pytest.raises(Contradicted, match="was restored before"):
         await begin()

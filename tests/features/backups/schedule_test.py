@@ -18,6 +18,7 @@ from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.assembly import Server
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.backup_files import BackupFiles
 from caserver.server.node.snapshots import verify
@@ -126,8 +127,8 @@ async def test_the_check_of_a_backup_builds_no_second_table_of_tokens(tmp_path):
         await rig.clock.advance(INTERVAL + 1)
         saved = newest(tmp_path).read_bytes()
 
-    assert verify(saved, KEYRING, keep=None).state.acl.tokens
-    assert not verify(saved, KEYRING).state.acl.tokens
+    assert verify(saved, SnapshotKeys(KEYRING), keep=None).state.acl.tokens
+    assert not verify(saved, SnapshotKeys(KEYRING)).state.acl.tokens
 
 
 async def test_a_server_without_a_ca_writes_nothing(tmp_path):
@@ -326,7 +327,11 @@ async def test_a_hanging_disk_is_reported_and_left_by_a_reload(tmp_path):
 @pytest.mark.parametrize("fault", ["cut short", "no CA", "accepts only"])
 async def test_a_file_that_a_restore_refuses_replaces_nothing(tmp_path, fault):
     async with started(None) as rig:
-        save, now, series = rig.server.node.backups.save, rig.clock.now(), BackupFiles(tmp_path, "n1-ca", KEYRING)
+        save, now, series = (
+            rig.server.node.backups.save,
+            rig.clock.now(),
+            BackupFiles(tmp_path, "n1-ca", SnapshotKeys(KEYRING)),
+        )
         pieces = await save(rig.log.state)
         good = series.add(pieces, now, 1)
         good.path.with_suffix(f".snap{DRAFT}").write_text("left by a crash")

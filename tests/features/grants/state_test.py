@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.server.audit.changes import described
+from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.claims import NO_GRANT
 from caserver.server.state.machine.grants_apply import RENEWALS_MAX
@@ -65,6 +66,6 @@ def test_only_the_latest_renewals_are_kept():
 
 @pytest.mark.parametrize("command", [for_service("db", shared=True), for_host("h", shared=True)])
 def test_the_audit_trail_has_the_names(command):
-    line = described(command, STATE, applied(STATE, command), KEYRING)
+    line = described(command, STATE, applied(STATE, command), SecretComparer(KEYRING))
 
     assert line["changed"]["names"] == [None, ("db=n1 (shared)",)]

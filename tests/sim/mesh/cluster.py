@@ -21,6 +21,7 @@ from caserver.server.config.servers import Peer
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import encoded_state, unpack
 from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.node.snapshots import verified
@@ -129,7 +130,7 @@ class Cluster:
     def begin_anew(self, snapshot: bytes) -> None:
         """Replace all servers by new ones that start with ``-restore``."""
         meta, own = unpack(io.BytesIO(snapshot))
-        saved = verified(meta, encoded_state(own), self.keyring).state
+        saved = verified(meta, encoded_state(own), SnapshotKeys(self.keyring)).state
         for each in self.servers.values():
             each.kill()
         self.machine, self.known_level = CAStateMachine(), HIGHEST_LEVEL

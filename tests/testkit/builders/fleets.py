@@ -11,7 +11,6 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from caserver.common.environment import epoch_seconds
-from caserver.server.acl.gate import HMAC_KEY_PURPOSE
 from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.daemon.assembly import Server
@@ -22,6 +21,7 @@ from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token, n
 from caserver.server.state.stored.commands import Initialize, RaiseLevel
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
+from caserver.server.state.stored.sealed import HMAC_KEY_PURPOSE
 from tests.testkit.builders.states import CLUSTER_ID, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.rigs.assembled import agent_settings, assembled, write_unchecked

@@ -14,13 +14,13 @@ from cryptography.x509.oid import NameOID
 
 from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
 from caserver.pki.keys import load_private_key
-from caserver.server.authority.ca_keys import open_root_key
 from caserver.server.keys.keyring import Keyring, decode_secret
 from caserver.server.node import archive
 from caserver.server.state.machine.codec import decode_state
 from caserver.server.state.stored.jwt_issuer import key_purpose
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lineage import lineage
+from tests.testkit.builders.opened_keys import open_root_key
 from tests.testkit.builders.web_certs import Pair, client_context
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.traffic.callers import converse

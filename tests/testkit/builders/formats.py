@@ -1,6 +1,7 @@
 """Reads and opens CA configurations with the formats of all providers, as a server without an environment does."""
 
 from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.registry import config_formats
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.state.settings import configuration
@@ -26,4 +27,4 @@ def parse_update(body, *, local=None, **options):
 
 
 def open_stored(stored, keyring):
-    return configuration.open_stored(stored, keyring, FORMATS)
+    return configuration.open_stored(stored, ConfigurationSeals(keyring), FORMATS)

@@ -20,10 +20,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
 from caserver.common.environment import CURVES, Clock, PrivateKey, release
-from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, NotLeader
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.ports import (
     Backend,
     Cleanup,
@@ -564,7 +564,7 @@ def controlled(factory: ProviderFactory, control: ProviderControl) -> ProviderFa
         trust_domain: str,
         cluster_id: str,
         root: CARoot | None,
-        signing_key: Secret | None,
+        signing_key: SignOnlyKey | None,
     ) -> Provider:
         inner = factory.build(
             configuration, trust_domain=trust_domain, cluster_id=cluster_id, root=root, signing_key=signing_key

@@ -8,8 +8,8 @@ from datetime import timedelta
 from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.errors import InvalidConfig
 from caserver.pki import certificates
-from caserver.pki.keys import load_private_key, pkcs8_pem
 from caserver.pki.leaf_der import LeafSigner
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.settings.provider_settings import ProviderSettings
@@ -83,7 +83,7 @@ class DeviceProvider:
         self._device = device
         self._effective, self._settings = configuration.effective, configuration.settings
         self._trust_domain = trust_domain
-        self._key = signing_key and load_private_key(signing_key)
+        self._key = signing_key
         self._intermediate = root and root.intermediates[0]
 
     async def inspect(self):
@@ -98,13 +98,15 @@ class DeviceProvider:
             key = device.entropy.private_key("ec", 256)
             device.slots[slot] = key, device.certificate(key, slot, self._trust_domain, effective.root_ttl)[0]
         if self._key is None or device.renews_with_new_key:
-            self._key = device.entropy.private_key("ec", 256)
-        request, times = device.certificate(self._key, f"{epoch}", self._trust_domain, effective.intermediate_ttl)
+            self._key = SignOnlyKey.generate(device.entropy, "ec", 256)
+        request, times = device.certificate(
+            self._key.signer, f"{epoch}", self._trust_domain, effective.intermediate_ttl
+        )
         self._intermediate = await self.cross_sign(request, csr_pem=None, serial=epoch, **times)
-        return Prepared(device.slots[slot][1], pkcs8_pem(self._key), (self._intermediate,), backend={"slot": slot})
+        return Prepared(device.slots[slot][1], self._key, (self._intermediate,), backend={"slot": slot})
 
     async def sign_leaves(self, orders):
-        issuer = LeafSigner(self._intermediate, self._key)
+        issuer = LeafSigner(self._intermediate, self._key.signer)
         return [SignedLeaf(issuer.sign(order), order.serial) for order in orders]
 
     async def cross_sign(self, certificate_pem, *, csr_pem, **terms):

@@ -16,6 +16,7 @@ from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.errors import NotLeader
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.testkit.rigs.raftlab import Register
@@ -69,7 +70,7 @@ async def main(directory: str, name: str, life: str, *peers: str) -> None:
         snapshot_every=60,
     )
     node: Thread = RaftThread(
-        settings, Register(), keyring=Keyring([b"\x07" * 32]), clock=SystemClock(), entropy=SystemEntropy()
+        settings, Register(), keys=RaftKeys(Keyring([b"\x07" * 32])), clock=SystemClock(), entropy=SystemEntropy()
     )
     await node.start()
     tasks = [asyncio.ensure_future(_write(node, f"{name}{life}.{writer}")) for writer in range(_WRITERS)]

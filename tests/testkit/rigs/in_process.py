@@ -24,6 +24,7 @@ from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
+from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.node.channel import Channel
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.ca import ChangeConfiguration, IssuedLeaf, LeavesSigned, Plan, SignLeaves
@@ -224,7 +225,7 @@ async def _start(
     raft: RaftThread[Command, CAState, Result] = RaftThread(
         raft_settings,
         CAStateMachine(),
-        keyring=keyring,
+        keys=RaftKeys(keyring),
         clock=log_clock,
         entropy=entropy,
         cluster_id=_cluster_id,

@@ -11,6 +11,7 @@ from caserver.errors import Corrupt
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft import messages
 from caserver.server.raft.elections import Timing
 from caserver.server.raft.engine import Engine, Proposal
@@ -39,7 +40,7 @@ def open_journal(
     keyring: Keyring = KEYRING,
     on_fault: Callable[[OSError], None] = unexpected,
 ) -> Journal:
-    return Journal(disk, keyring=keyring, owner=Owner(node, generation), on_fault=on_fault)
+    return Journal(disk, keys=StorageKeys(keyring), owner=Owner(node, generation), on_fault=on_fault)
 
 
 def address_of(name: str) -> ServerAddress:
@@ -47,7 +48,7 @@ def address_of(name: str) -> ServerAddress:
 
 
 def snapshot_of(disk: Disk, *, node: str = "n1", generation: str = "0", keyring: Keyring = KEYRING) -> SnapshotFile:
-    return SnapshotFile(disk, keyring, lambda: Owner(node, generation))
+    return SnapshotFile(disk, StorageKeys(keyring), lambda: Owner(node, generation))
 
 
 def write_snapshot(disk: Disk, *, node: str = "n1", previous: Entry, last: Entry, slices: Iterable[bytes]) -> None:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 
 from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.disk import PosixDisk
 from caserver.server.raft.storage.recovery import Export, choose, export
 from caserver.server.state.machine.ledger import leaves as recorded_leaves
@@ -60,7 +61,7 @@ def _judge_stored(cluster: Cluster, leaves: Sequence[Mapping[str, object]]) -> I
     for node in cluster:
         machine, disk = CAStateMachine(), PosixDisk(node.data_dir)
         try:
-            exports.append(export(disk, machine, keyring))
+            exports.append(export(disk, machine, StorageKeys(keyring)))
         finally:
             disk.close()
         if (stored := sorted(exports[-1].members)) != sorted(each.name for each in cluster):

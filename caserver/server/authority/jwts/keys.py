@@ -17,12 +17,12 @@ from msgspec.structs import asdict, replace
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds, wait_at_most
 from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized
 from caserver.pki.jwt_key import JWTKey
-from caserver.pki.keys import pkcs8_pem, public_key_der
+from caserver.pki.keys import public_key_der
 from caserver.server.acl.auth_methods import is_safe_url
-from caserver.server.authority.ca_keys import NONCE_BYTES
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.writes import Attempt, Write, WriteHandlers
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.private_keys import SignOnlyKey
+from caserver.server.keys.seals import JWTSeals
 from caserver.server.operations.jwts import ChangeIssuer, IssuerChanged, RotateJWTKey
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, commit_once
@@ -38,9 +38,9 @@ from caserver.server.state.stored.jwt_issuer import (
     JWTIssuer,
     JWTSettings,
     SigningKey,
-    key_purpose,
 )
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.sealed import NONCE_BYTES
 
 PUBLISHED_FOR = 300  # seconds before a key signs: five refresh hints (SPIFFE Federation 4.1)
 OFF = "JWT-SVIDs are off; to turn them on, run: caserver connect ca jwt-issuer enable"
@@ -78,9 +78,9 @@ class JWTKeys:
     """Keeps a signing key and its successor while JWT-SVIDs are on."""
 
     def __init__(
-        self, log: Log, *, keyring: Keyring, guard: ClockGuard, clock: Clock, entropy: Entropy, workers: Workers
+        self, log: Log, *, seals: JWTSeals, guard: ClockGuard, clock: Clock, entropy: Entropy, workers: Workers
     ) -> None:
-        self._log, self._keyring, self._guard = log, keyring, guard
+        self._log, self._seals, self._guard = log, seals, guard
         self._clock, self._entropy, self._workers = clock, entropy, workers
         self._turn = asyncio.Lock()
         self.write_handlers: WriteHandlers = {ChangeIssuer: self._change, RotateJWTKey: self._rotate}
@@ -127,10 +127,10 @@ class JWTKeys:
         return index
 
     async def _new_key(self, algorithm: Algorithm, at: int) -> SigningKey:
-        key = await self._workers.run(self._entropy.private_key, *_KEY_TYPES[algorithm])
+        key = await self._workers.run(SignOnlyKey.generate, self._entropy, *_KEY_TYPES[algorithm])
         der = public_key_der(key.public_key())
         public, nonce = JWTKey(hashlib.sha256(der).hexdigest()[:32], der), self._entropy.bytes(NONCE_BYTES)
-        sealed = self._keyring.seal(pkcs8_pem(key).reveal().encode(), purpose=key_purpose(public.id), nonce=nonce)
+        sealed = self._seals.seal_key(key, key_id=public.id, nonce=nonce)
         return SigningKey(public, algorithm, sealed, at)
 
     async def _change(self, write: Write, request: ChangeIssuer) -> IssuerChanged:

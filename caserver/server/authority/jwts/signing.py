@@ -12,17 +12,16 @@ from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidRequest, NotInitialized, NotLeader
 from caserver.pki.jws import Signer
 from caserver.pki.jwt_svid import LEEWAY, checked_audiences
-from caserver.pki.keys import load_private_key
 from caserver.pki.spiffe import ServiceID, check_service_name
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.jwts.keys import OFF
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.seals import JWTSeals
 from caserver.server.operations.jwts import JWTSigned, SignJWT
 from caserver.server.state.log import Log
 from caserver.server.state.settings.comparison import short_duration
-from caserver.server.state.stored.jwt_issuer import TTL_MIN, SigningKey, key_purpose
+from caserver.server.state.stored.jwt_issuer import TTL_MIN, SigningKey
 from caserver.server.state.views.leaf_contents import settings_of
 
 _BACKLOG_PART = 0.5  # a program that floods its agent with audiences must not stop the leaves of its host
@@ -37,14 +36,14 @@ class JWTSigning:
         *,
         authorize: Callable[[Caller, str], str],
         limiter: CSRLimiter,
-        keyring: Keyring,
+        seals: JWTSeals,
         guard: ClockGuard,
         clock: Clock,
         entropy: Entropy,
         datacenter: str,
     ) -> None:
         """``authorize`` checks that a caller may act for a service, and returns its name in the limiter."""
-        self._log, self._authorize, self._limiter, self._keyring = log, authorize, limiter, keyring
+        self._log, self._authorize, self._limiter, self._seals = log, authorize, limiter, seals
         self._guard, self._clock, self._entropy, self._datacenter = guard, clock, entropy, datacenter
         self._open: tuple[str, Signer] | None = None  # with the ID of its key
 
@@ -85,6 +84,5 @@ class JWTSigning:
 
     def _signer(self, key: SigningKey) -> Signer:
         if self._open is None or self._open[0] != key.public.id:
-            pem = Secret(self._keyring.open(key.sealed, purpose=key_purpose(key.public.id)).decode())
-            self._open = key.public.id, Signer(load_private_key(pem, trusted=True), key.algorithm, key.public.id)
+            self._open = key.public.id, Signer(self._seals.open_key(key).signer, key.algorithm, key.public.id)
         return self._open[1]

@@ -14,15 +14,16 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds, wait_at_most
-from caserver.common.text.fields import REDACTED, ROOT_ID_SHOWN, Secret, fold
+from caserver.common.text.fields import REDACTED, ROOT_ID_SHOWN, fold
 from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
 from caserver.pki.chain import named
-from caserver.server.authority.ca_keys import CAKeys, open_root_key
+from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
 from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
+from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
@@ -102,7 +103,9 @@ def configuration_with(root: CARoot, stored: CAConfiguration, keys: CAKeys) -> C
 
     It contains an operator's own root again, with its key. For a generated root, the key type is that of the root.
     """
-    key = root.key_name or (open_root_key(root, keys.keyring) if root.own else None)
+    key: OperatorKey | KeyName | None = root.key_name or None
+    if key is None and root.own and (opened := keys.seals.open_root_key(root)):
+        key = opened.as_operator_key()
     wanted = with_root(stored, keys, key, "".join((*lineage(root).given, root.pem)) if root.own else None)
     effective = wanted.effective
     if root.own or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
@@ -115,7 +118,7 @@ def configuration_with(root: CARoot, stored: CAConfiguration, keys: CAKeys) -> C
 
 
 def with_root(
-    stored: CAConfiguration, keys: CAKeys, key: Secret | KeyName | None, root_cert: str | None
+    stored: CAConfiguration, keys: CAKeys, key: OperatorKey | KeyName | None, root_cert: str | None
 ) -> CAConfiguration:
     """Return the configuration for a key and its certificates, with the provider that can use the key."""
     provider = key.provider if isinstance(key, KeyName) else DEFAULT_PROVIDER

@@ -13,17 +13,17 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidConfig
 from caserver.pki.given_chain import in_order, read_chain, with_key
-from caserver.pki.keys import load_private_key, public_key_der
-from caserver.server.authority.ca_keys import CAKeys, open_pending_key
+from caserver.pki.keys import public_key_der
+from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.former_roots import (
     configuration_with,
     latest_former,
     with_root,
     without_own_root,
 )
+from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
@@ -111,18 +111,22 @@ def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
     raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
 
 
-def _keys_for_chains(state: CAState, stored: CAConfiguration, keys: CAKeys) -> Iterator[tuple[Secret | KeyName, bytes]]:
+def _keys_for_chains(
+    state: CAState, stored: CAConfiguration, keys: CAKeys
+) -> Iterator[tuple[OperatorKey | KeyName, bytes]]:
     """Yield the key of the CSR and an operator's key in use, each with its public key."""
     pending, active = state.pending_key, state.active_root
-    if pending and (key := pending.key_name or open_pending_key(state, keys.keyring)):
-        yield key, pending.public_key
+    if pending:
+        yield pending.key_name or keys.seals.open_pending_key(pending).as_operator_key(), pending.public_key
     if stored.private_key is not None:
-        yield stored.private_key, public_key_der(load_private_key(stored.private_key, trusted=True).public_key())
+        yield stored.private_key, public_key_der(stored.private_key.load(trusted=True).public_key())
     elif stored.key_name and stored.custody.own and active is not None:
         yield stored.key_name, key_of(lineage(active).signer)
 
 
-def _key_and_chain(text: str, state: CAState, stored: CAConfiguration, keys: CAKeys) -> tuple[Secret | KeyName, str]:
+def _key_and_chain(
+    text: str, state: CAState, stored: CAConfiguration, keys: CAKeys
+) -> tuple[OperatorKey | KeyName, str]:
     """Return the key that a chain was signed for, and the chain in order. The key is that of the CSR, or the one in use."""
     try:
         pems = read_chain(text)

@@ -18,7 +18,7 @@ from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.java_paths import for_cross_signing
 from caserver.pki.serials import serial_from
-from caserver.server.authority.ca_keys import NONCE_BYTES, CAKeys, Issuer, seal_root_key
+from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot, bridge, plain_return, same_root
@@ -30,7 +30,7 @@ from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, CAState, Change, RootID
-from caserver.server.state.stored.sealed import Sealed
+from caserver.server.state.stored.sealed import NONCE_BYTES, Sealed
 from caserver.server.state.views.held_keys import key_of
 from caserver.server.state.views.lineage import lineage, root_of
 
@@ -140,7 +140,7 @@ class Preparation:
         if prepared.signing_key is None:
             return None
         nonce = self._entropy.bytes(NONCE_BYTES)
-        return seal_root_key(prepared.signing_key, self._keys.keyring, root_id=root_id, nonce=nonce)
+        return self._keys.seals.seal_root_key(prepared.signing_key, root_id=root_id, nonce=nonce)
 
     def _old_issuer(self, state: CAState, way: Bridge) -> Issuer | None:
         """Return the issuer in force if it is needed; otherwise its provider is not called at all."""

@@ -32,7 +32,7 @@ from caserver.errors import (
     ProviderUnavailable,
     from_kind,
 )
-from caserver.server.authority.ca_keys import NONCE_BYTES, CAKeys
+from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.key_reach import KeyReach
@@ -47,7 +47,7 @@ from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.log import Log, submit
 from caserver.server.state.machine.device_keys import new_key_name
-from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, seal
+from caserver.server.state.settings.configuration import CAConfiguration, same_meaning
 from caserver.server.state.stored.commands import (
     AbortChange,
     ActivateRoot,
@@ -286,7 +286,7 @@ class Rotation:
             # The name is in the log before the key exists, so the next leader finds the key, or destroys it.
             name = new_key_name(wanted.provider, self._log.state.cluster_id or "", self._entropy.bytes(8))
             wanted = replace(wanted, key_name=name)
-        return seal(wanted, self._keys.keyring, self._entropy.bytes(NONCE_BYTES))
+        return self._keys.sealed(wanted, self._entropy)
 
     def _done(self, plan: Plan, index: int) -> Plan:
         """Return the plan of a completed change with its result."""

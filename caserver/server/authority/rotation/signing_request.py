@@ -13,24 +13,23 @@ from cryptography import x509
 from msgspec import UNSET
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
-from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, Conflict, NotFound, NotInitialized, PermissionDenied
 from caserver.pki.certificates import load_certificate, make_intermediate_csr
-from caserver.pki.keys import load_private_key, pkcs8_pem, public_key_der
+from caserver.pki.keys import public_key_der
 from caserver.pki.subjects import read_subject
-from caserver.server.authority.ca_keys import NONCE_BYTES, CAKeys, open_pending_key
+from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.writes import Attempt, Write
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.operations.ca import CSRMade, MakeCSR
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import OpenKey
 from caserver.server.state.machine.device_keys import new_key_name
-from caserver.server.state.machine.sealing import PENDING_KEY_PURPOSE
 from caserver.server.state.stored.commands import SetCSR, SetPendingKey
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RequestRecord
-from caserver.server.state.stored.sealed import Sealed
+from caserver.server.state.stored.sealed import NONCE_BYTES, Sealed
 from caserver.server.state.views.lineage import lineage
 
 _log = structlog.get_logger("caserver.authority.signing_request")
@@ -90,8 +89,7 @@ class SigningRequest:
         if pending.key_name:
             signer = self._keys.device(pending.key_name).key(pending.key_name.label, pending.public_key)
         else:
-            key = load_private_key(open_pending_key(state, self._keys.keyring) or Secret(""), trusted=True)
-            signer = LocalKey(key, self._workers)
+            signer = LocalKey(self._keys.seals.open_pending_key(pending), self._workers)
         csr = await self._csr(state, signer, subject)
         if _subject_of(csr) == _subject_of(pending.csr):  # a device gives another signature each time
             return CSRMade(pending.csr)
@@ -107,9 +105,9 @@ class SigningRequest:
         if wanted.custody.is_in_device:
             name = new_key_name(wanted.provider, state.cluster_id or "", self._entropy.bytes(8))
             return await self._in_device(state, name, key_type, subject)
-        key = await self._workers.run(self._entropy.private_key, *key_type)
+        key = await self._workers.run(SignOnlyKey.generate, self._entropy, *key_type)
         csr, nonce = await self._csr(state, LocalKey(key, self._workers), subject), self._entropy.bytes(NONCE_BYTES)
-        sealed = self._keys.keyring.seal(pkcs8_pem(key).reveal().encode(), purpose=PENDING_KEY_PURPOSE, nonce=nonce)
+        sealed = self._keys.seals.seal_pending_key(key, nonce=nonce)
         return PendingKey(sealed, public_key_der(key.public_key()), csr)
 
     async def _in_device(

@@ -9,16 +9,12 @@ from __future__ import annotations
 import structlog
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
-from caserver.server.acl.gate import HMAC_KEY_PURPOSE
-from caserver.server.authority.ca_keys import NONCE_BYTES, root_key_purpose
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import Resealer
 from caserver.server.state.log import Log, commit
-from caserver.server.state.machine.sealing import PENDING_KEY_PURPOSE, sealed_values
-from caserver.server.state.settings.configuration import secret_purpose
+from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import Reseal
-from caserver.server.state.stored.jwt_issuer import key_purpose
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.sealed import Sealed, sealed_key_id
+from caserver.server.state.stored.sealed import NONCE_BYTES, Sealed, sealed_key_id
 from caserver.server.state.views.key_change import resealing_obstacle
 
 _BYTES_MAX = 128 << 10  # in one command, far below the limit of the log; later commands take the rest
@@ -28,16 +24,16 @@ _log = structlog.get_logger("caserver.authority.resealing")
 class Resealing:
     """Replaces secrets that another key sealed."""
 
-    def __init__(self, log: Log, *, keyring: Keyring, clock: Clock, entropy: Entropy) -> None:
+    def __init__(self, log: Log, *, resealer: Resealer, clock: Clock, entropy: Entropy) -> None:
         self._log = log
-        self._keyring = keyring
+        self._resealer = resealer
         self._clock = clock
         self._entropy = entropy
         self._logged: str | None = None  # the latest obstacle
 
     @property
     def _current(self) -> str:
-        return self._keyring.key_ids[0]
+        return self._resealer.key_ids[0]
 
     def is_due(self, state: CAState) -> bool:
         """Return whether another key than the current one sealed a stored secret."""
@@ -67,22 +63,4 @@ class Resealing:
         return reason is not None
 
     def _resealed(self, name: str, value: Sealed) -> Sealed:
-        purpose = purpose_of(name)
-        opened = self._keyring.open(value, purpose=purpose)
-        return self._keyring.seal(opened, purpose=purpose, nonce=self._entropy.bytes(NONCE_BYTES))
-
-
-def purpose_of(name: str) -> str:
-    """Return the associated data of a sealed value by its name in ``state.machine.sealing``."""
-    kind, _, rest = name.partition("/")
-    match kind:
-        case "hmac":
-            return HMAC_KEY_PURPOSE
-        case "csr":
-            return PENDING_KEY_PURPOSE
-        case "jwt":
-            return key_purpose(rest)
-        case "root":
-            return root_key_purpose(rest)
-        case _:
-            return secret_purpose(rest.rpartition("/")[2])
+        return self._resealer.reseal(name, value, nonce=self._entropy.bytes(NONCE_BYTES))

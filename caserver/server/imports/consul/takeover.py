@@ -12,17 +12,13 @@ from caserver.common.text import pem
 from caserver.common.text.fields import Fields, Secret, fold
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, format_time, is_issued_by, load_certificate
-from caserver.pki.keys import load_private_key
 from caserver.pki.spiffe import normalise_cluster_id
-from caserver.server.acl.gate import HMAC_KEY_PURPOSE, TokenHasher
-from caserver.server.authority.ca_keys import NONCE_BYTES, seal_root_key
-from caserver.server.authority.initialization import HMAC_KEY_BYTES
-from caserver.server.authority.upkeep.resealing import purpose_of
+from caserver.server.acl.gate import TokenHasher
 from caserver.server.imports.consul import records
 from caserver.server.imports.consul.access import Access
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.bundles import BLANK_NONCE, TakeoverKeys
+from caserver.server.keys.private_keys import OperatorKey, SignOnlyKey
 from caserver.server.node.archive import Meta
-from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
 from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLState, with_tokens
 from caserver.server.state.stored.model import TAKEN_OVER, CARoot, CAState, Configuration, Effective, Index, Removals
@@ -104,32 +100,24 @@ class Takeover:
             remedy = f'write ca_provider = "{self.provider}" and its settings into connect {{ }} of every server'
             raise InvalidArchive(f"the settings of the provider do not work here; {remedy}:\n{exc.detail}") from exc
 
-    def state(self, configuration: CAConfiguration, keyring: Keyring) -> CAState:
+    def state(self, configuration: CAConfiguration, keys: TakeoverKeys) -> CAState:
         """Return the state to restore. It is the same for the same snapshot, configuration and cluster secret."""
         *former, active = self.roots
-        blank = bytes(NONCE_BYTES)  # replaced below
         if self._key is None:  # the first leader activates the root, with an intermediate of its own
             active = replace(active, active=False)
         else:
-            sealed = seal_root_key(self._key, keyring, root_id=active.id, nonce=blank)
+            sealed = keys.ca.seal_root_key(self._key, root_id=active.id, nonce=BLANK_NONCE)
             active = replace(active, sealed_key=sealed, own=configuration.private_key is not None)
-        hmac_key = keyring.derive(f"hmac/{self.cluster_id}/{self._meta.id}".encode(), HMAC_KEY_BYTES)
         state = CAState(
             cluster_id=self.cluster_id,
             index=Index(self._meta.index),  # clients that come from Consul wait for a higher one
             ca_epoch=active.epoch,
-            sealed_hmac_key=keyring.seal(hmac_key, purpose=HMAC_KEY_PURPOSE, nonce=blank),
-            configuration=Configuration(seal(configuration, keyring, blank), Index(1), Index(1)),
+            sealed_hmac_key=keys.sealed_hmac_key(self.cluster_id, self._meta.id),
+            configuration=Configuration(seal(configuration, keys.configuration, BLANK_NONCE), Index(1), Index(1)),
             roots=tuple(sorted((*former, active), key=lambda root: root.id)),
             removals=Removals(initial_tokens=()),  # so the leader creates acl.tokens.initial_management
         )
-        values = sealed_values(state)
-        for name, value in values.items():  # a nonce that comes from the plaintext never repeats with another one
-            purpose = purpose_of(name)
-            plaintext = keyring.open(value, purpose=purpose)
-            nonce = keyring.derive(f"nonce/{purpose}/".encode() + plaintext, NONCE_BYTES)
-            values[name] = keyring.seal(plaintext, purpose=purpose, nonce=nonce)
-        return replace(with_sealed_values(state, values), acl=self._acl(state, TokenHasher(keyring)))
+        return replace(keys.with_derived_nonces(state), acl=self._acl(state, TokenHasher(keys.tokens)))
 
     def _acl(self, state: CAState, hasher: TokenHasher) -> ACLState:
         """Return the tokens and policies. The snapshot has no ACL mode, so the files of the servers decide it."""
@@ -152,16 +140,15 @@ class Takeover:
         self.left_out += [(f"setting {key}", "it has no effect here") for key in given if key.lower() not in names]
         return {names[key.lower()]: config[key] for key in given if key.lower() in names}
 
-    def _take_key(self, found: records.Records) -> Secret:
+    def _take_key(self, found: records.Records) -> SignOnlyKey:
         """Return the key of the active root. Make the settings agree with that root, or the next change would replace it."""
         root, settings = self.roots[-1], self.settings
-        key = next(
-            (each.private_key for each in found.of(records.ProviderState) if _fits(each.private_key, root)), None
-        )
         own, has_root = settings.pop("PrivateKey", None), settings.pop("RootCert", None)
-        if isinstance(own, str) and _fits(own, root):
+        if isinstance(own, str) and (key := _key_of(root, own)):
             settings |= {"PrivateKey": pem.private_key(own)} | ({"RootCert": root.pem} if has_root else {})
-            return Secret(own)
+            return key
+        candidates = (_key_of(root, each.private_key) for each in found.of(records.ProviderState))
+        key = next(filter(None, candidates), None)
         if key is None:
             raise InvalidArchive(f"the snapshot has no usable key for the active root {root.id}; save another one")
         if own or has_root:
@@ -170,7 +157,7 @@ class Takeover:
             if settings.get(name, value) != value:
                 self.left_out.append((f"setting {name}", f"the active root has {value}"))
             settings[name] = value
-        return Secret(key)
+        return key
 
     def _drop_refused_settings(self) -> None:
         """Keep each shared setting that is valid beside those kept before. Lifetimes limit each other, so try thrice."""
@@ -261,7 +248,10 @@ def _with_chains(roots: list[CARoot], saved_at: int) -> list[CARoot]:
     return sorted(found.values(), key=lambda root: root.epoch)
 
 
-def _fits(key: str, root: CARoot) -> bool:
+def _key_of(root: CARoot, text: str) -> SignOnlyKey | None:
+    """Return the key in ``text`` if it is usable and belongs to ``root``."""
     with suppress(InvalidConfig):
-        return bool(load_private_key(Secret(key)).public_key() == load_certificate(root.pem).public_key())
-    return False
+        key = OperatorKey(Secret(text)).load()
+        if key.public_key() == load_certificate(root.pem).public_key():
+            return key
+    return None

@@ -11,13 +11,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.server.authority.upkeep.resealing import purpose_of
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.imports.first_release.files import Server, is_former, read_directory, read_export
 from caserver.server.imports.first_release.states import reading
 from caserver.server.internode.membership import FIRST_GENERATION, next_generation
 from caserver.server.keys.bootstrap_secret import FILE as BOOTSTRAP_SECRET_FILE
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.bundles import OfflineKeys
 from caserver.server.raft.entries import CONTROL
 from caserver.server.raft.ports import Disk
 from caserver.server.raft.storage import data_dir, snapshot_file
@@ -36,7 +35,7 @@ _TERM_WEIGHT = 1_000_000  # more than the uncommitted entries of any log, so tha
 _GAP = 3  # between the indexes of two servers: a log begins with two entries, and none may be in another log
 
 
-def migrate(disk: Disk, keyring: Keyring, *, node: str, acl: ACLSettings | None) -> CAState | None:
+def migrate(disk: Disk, keys: OfflineKeys, *, node: str, acl: ACLSettings | None) -> CAState | None:
     """Convert the directory of a stopped server and return its state; None if it needs no conversion.
 
     ``acl`` is None if the operator confirms that ACLs were off. Corrupt: nothing was changed. After an OSError or a crash no
@@ -45,7 +44,7 @@ def migrate(disk: Disk, keyring: Keyring, *, node: str, acl: ACLSettings | None)
     disk.lock()
     ending = ""
     if not is_former(disk.read(MARKER_FILE)):
-        stored = data_dir.stored_marker(disk, keyring)
+        stored = data_dir.stored_marker(disk, keys.storage)
         if stored is None:
             raise Corrupt(f"there is no {MARKER_FILE} here, no server has run on it: give the data_dir of a server")
         if not (stored.migrated and stored.importing):
@@ -61,29 +60,29 @@ def migrate(disk: Disk, keyring: Keyring, *, node: str, acl: ACLSettings | None)
         server = read_directory(former[MARKER_FILE] or b"", former[JOURNAL_FILE], former[SNAPSHOT_FILE])
         if server.node != node:
             raise Corrupt(f"this data directory belongs to server {server.node}, not {node}: correct node_name")
-        export = _converted(server, keyring, acl)
+        export = _converted(server, keys, acl)
     snapshot = export.snapshot
     state = decode_state(snapshot.state)
     for name, content in former.items():
         disk.replace(name + KEPT, content)
     marker = Marker(node, export.members, export.generation, cluster_id=export.cluster_id if export.voter else None)
     entries = [snapshot.previous, snapshot.last]
-    data_dir.overwrite(disk, marker, keyring=keyring, snapshot=export.content, entries=entries, term=export.node_term)
+    data_dir.overwrite(disk, marker, keys=keys.storage, snapshot=export.content, entries=entries, term=export.node_term)
     return state
 
 
-def any_export(content: bytes, keyring: Keyring, acl: ACLSettings | None) -> Export:
+def any_export(content: bytes, keys: OfflineKeys, acl: ACLSettings | None) -> Export:
     """Read a current export, or convert one of release 8dec811; Corrupt if it is invalid. ``acl`` as in ``migrate``."""
     if not is_former(content):
-        return Export.decode(content, keyring.file_keys(EXPORT))
+        return Export.decode(content, keys.storage.for_file(EXPORT))
     with reading("the export"):
-        return _converted(read_export(content), keyring, acl)
+        return _converted(read_export(content), keys, acl)
 
 
-def _converted(server: Server, keyring: Keyring, acl: ACLSettings | None) -> Export:
+def _converted(server: Server, keys: OfflineKeys, acl: ACLSettings | None) -> Export:
     state = _with_mode(server.state, acl)
     for name, value in sealed_values(state).items():
-        keyring.open(value, purpose=purpose_of(name))
+        keys.verifier.verify(name, value)
     # Equal logs get different indexes, too: their conversions depend on the snapshot and the settings of each server.
     rank = (server.term * _TERM_WEIGHT + server.index + 1) * len(server.members) - server.members.index(server.node)
     previous, last = ((CONTROL, index, server.term) for index in (rank * _GAP - 1, rank * _GAP))

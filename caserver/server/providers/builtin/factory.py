@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
+from typing import NamedTuple
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text import pem
-from caserver.common.text.fields import REDACTED, Fault, Fields, Secret
+from caserver.common.text.fields import REDACTED, Fault, Fields
 from caserver.errors import InvalidConfig
 from caserver.pki.given_chain import read_chain, with_key
-from caserver.pki.keys import load_private_key
 from caserver.pki.operator_root import (
     WITHOUT_URI,
     cluster_id_of_root,
@@ -19,6 +19,7 @@ from caserver.pki.operator_root import (
     operator_chain,
     operator_root_faults,
 )
+from caserver.server.keys.private_keys import KeySetting, OperatorKey, SignOnlyKey
 from caserver.server.providers.builtin.provider import BuiltinProvider, Root
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import Provider, ProviderFactory
@@ -28,7 +29,12 @@ from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.model import CARoot
 from caserver.server.state.views.lineage import lineage
 
-_OwnRoot = tuple[Secret | None, str | None]  # PrivateKey and RootCert
+
+class _OwnRoot(NamedTuple):
+    """The settings PrivateKey and RootCert."""
+
+    key: OperatorKey | None = None
+    cert: str | None = None
 
 
 class _WithoutURI(ProviderSettings, frozen=True):
@@ -55,14 +61,14 @@ class BuiltinFactory(ProviderFactory):
         """Read the operator's own root, if there is one."""
         reader, former = reading.reader, reading.stored
         effective = reader.decode(lambda got: (got.text("RootCert"), got.secret("PrivateKey"), got.flag(WITHOUT_URI)))
-        stored = (None, None) if former is None else (former.private_key, former.root_cert)
+        stored = _OwnRoot() if former is None else _OwnRoot(former.private_key, former.root_cert)
         private_key, root_cert = _own_root(reader, stored, keep=reading.in_force)
         given = dict(reading.config)
         if private_key is not None:
             given[reader.fields.spelling("PrivateKey") or "PrivateKey"] = REDACTED
         if root_cert is not None:
             given[reader.fields.spelling("RootCert") or "RootCert"] = root_cert
-        settings, is_kept = self.opened(given, {}), reading.in_force and same_pem(root_cert, stored[1])
+        settings, is_kept = self.opened(given, {}), reading.in_force and same_pem(root_cert, stored.cert)
         needs_uri = not (root_cert is None or is_kept or isinstance(settings, _WithoutURI))
         return CAConfiguration(
             reading.provider, given, effective, private_key, root_cert, settings=settings, needs_uri=needs_uri
@@ -79,12 +85,12 @@ class BuiltinFactory(ProviderFactory):
         trust_domain: str,
         cluster_id: str,
         root: CARoot | None,
-        signing_key: Secret | None,
+        signing_key: SignOnlyKey | None,
     ) -> Provider:
         """Build the provider."""
         known = None
         if root is not None and signing_key is not None:
-            known = Root(lineage(root).issuer, LocalKey(load_private_key(signing_key, trusted=True), self._workers))
+            known = Root(lineage(root).issuer, LocalKey(signing_key, self._workers))
         clock, entropy, workers = self._clock, self._entropy, self._workers
         return BuiltinProvider(
             configuration,
@@ -98,45 +104,68 @@ class BuiltinFactory(ProviderFactory):
 
 
 def _own_root(reader: ConfigReader, stored: _OwnRoot, *, keep: bool) -> _OwnRoot:
-    """Return PrivateKey and RootCert of the operator's own root.
+    """Return PrivateKey and RootCert of the operator's own root. ``keep`` says that ``stored`` is in force.
 
-    A redacted or absent PrivateKey keeps the stored one, beside an absent RootCert or one for that key. With ``keep``, the stored
-    root stays, too, if RootCert is absent and the key is not another one.
+    A GET never shows the key. So a configuration that is read, edited and written back must keep the stored key; otherwise
+    it would replace the operator's root with a generated one.
     """
     if not reader.decoded("PrivateKey", "RootCert"):
-        return None, None
-    stored_key, stored_cert = stored
-    root_cert, given = read_root_cert(reader), reader.fields.secret("PrivateKey")
-    redacted = given is not None and given.reveal().strip() == REDACTED
-    if given is not None and (text := given.reveal()) and not redacted:
-        with suppress(ValueError):  # the provider explains it
-            given = Secret(pem.private_key(text))  # older servers read no more
-        root_cert = stored_cert if keep and root_cert is None and same_pem(given, stored_key) else root_cert
-        is_named = root_cert and (not same_pem(root_cert, stored_cert) or pem.meaning(root_cert) in pem.meaning(text))
-        if pem.has_certificate(text) and not is_named:
-            problem = "holds a certificate that is not RootCert"  # it may be meant as the root
-            reader.fault("PrivateKey", problem, "give that file for both settings, or only the key")
-        return given, root_cert
-    if stored_key is not None and root_cert is None and (keep or redacted):
-        return stored_key, stored_cert if keep else None
-    if (
-        stored_key is not None
-        and root_cert is not None
-        and (same_pem(root_cert, stored_cert) or _fits(root_cert, stored_key))
-    ):
-        return stored_key, root_cert
-    if redacted:
-        why = "and no key is stored to keep" if stored_key is None else "but RootCert is not for the stored key"
+        return _OwnRoot()
+    root_cert, setting = read_root_cert(reader), KeySetting(reader.fields.secret("PrivateKey"))
+    given_key = setting.key()
+    if given_key is not None:
+        is_key_in_force = keep and given_key == stored.key
+        if root_cert is None and is_key_in_force:
+            root_cert = stored.cert  # repeating the key must not replace its root
+        _check_certificate_in_key(reader, setting, root_cert, stored.cert)
+        return _OwnRoot(given_key, root_cert)
+    kept = _with_stored_key(stored, root_cert, keep=keep, is_redacted=setting.is_redacted)
+    if kept is not None:
+        return kept
+    _report_missing_key(reader, stored, root_cert, is_redacted=setting.is_redacted)
+    return _OwnRoot(None, root_cert)
+
+
+def _check_certificate_in_key(
+    reader: ConfigReader, setting: KeySetting, root_cert: str | None, stored_cert: str | None
+) -> None:
+    """Report a certificate in the file of the key that may be meant as the root. It must not be ignored silently."""
+    if not setting.has_certificate():
+        return
+    if root_cert and not same_pem(root_cert, stored_cert):
+        return  # the operator has named a new root
+    if root_cert and setting.includes(root_cert):
+        return  # the file has the root in use
+    problem = "holds a certificate that is not RootCert"
+    reader.fault("PrivateKey", problem, "give that file for both settings, or only the key")
+
+
+def _with_stored_key(stored: _OwnRoot, root_cert: str | None, *, keep: bool, is_redacted: bool) -> _OwnRoot | None:
+    """Return the root for a configuration whose key is absent or redacted; None if the stored key does not serve it."""
+    if stored.key is None:
+        return None
+    if root_cert is not None:
+        is_for_stored_key = same_pem(root_cert, stored.cert) or _fits(root_cert, stored.key)
+        return _OwnRoot(stored.key, root_cert) if is_for_stored_key else None
+    if keep:
+        return stored
+    # ``stored`` is only a settings file. The request takes no more from it than the secret that it redacts.
+    return _OwnRoot(stored.key) if is_redacted else None
+
+
+def _report_missing_key(reader: ConfigReader, stored: _OwnRoot, root_cert: str | None, *, is_redacted: bool) -> None:
+    """Report a configuration that needs a key, but has none. Without both settings, the provider generates a root."""
+    if is_redacted:
+        why = "and no key is stored to keep" if stored.key is None else "but RootCert is not for the stored key"
         reader.fault("PrivateKey", f"is {REDACTED} {why}", "give the key itself: PrivateKey=@FILE")
     elif root_cert is not None:
         heading = "must provide a private key when providing a root cert"
         reader.fault("PrivateKey", "is missing beside RootCert", "give the key of that certificate", heading)
-    return None, root_cert
 
 
-def _fits(root_cert: str, key: Secret) -> bool:
+def _fits(root_cert: str, key: OperatorKey) -> bool:
     try:
-        return bool(with_key(read_chain(root_cert), load_private_key(key, trusted=True).public_key()))
+        return bool(with_key(read_chain(root_cert), key.load(trusted=True).public_key()))
     except (ValueError, InvalidConfig):
         return False
 
@@ -166,7 +195,7 @@ def initial_root_faults(
     cluster may keep an expired root in its files; for that, clear ``check_validity``.
     """
     try:
-        key = None if configuration.private_key is None else load_private_key(configuration.private_key)
+        key = None if configuration.private_key is None else configuration.private_key.load().signer
     except InvalidConfig as exc:
         return [Fault("PrivateKey", exc.detail)]
     if configuration.root_cert is None:

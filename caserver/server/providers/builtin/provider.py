@@ -20,10 +20,11 @@ from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name
 from caserver.pki.given_chain import GivenChain
-from caserver.pki.keys import key_info, load_private_key, pkcs8_pem, public_key_der
+from caserver.pki.keys import key_info, public_key_der
 from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.operator_root import operator_chain, operator_root_faults
 from caserver.pki.serials import serial_from
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import Health, Inspection, OpenKey, Prepared, SignedLeaf, SigningOrder
 from caserver.server.state.settings.configuration import CAConfiguration
@@ -95,7 +96,7 @@ class BuiltinProvider:
         key = root.signer.key
         return Prepared(
             root_pem=inspection.root_pem or root.pem,
-            signing_key=pkcs8_pem(key) if isinstance(root.signer, LocalKey) else None,
+            signing_key=root.signer.private if isinstance(root.signer, LocalKey) else None,
             warnings=inspection.warnings,
             root_csr=None if inspection.chain else await root.signer.use(partial(make_root_csr, root.pem, key)),
             chain=inspection.chain,
@@ -143,7 +144,7 @@ class BuiltinProvider:
         if given is None:
             return None
         try:
-            key = await self._workers.run(load_private_key, given)  # checking an RSA key takes up to 50 ms
+            key = await self._workers.run(given.load)  # checking an RSA key takes up to 50 ms
         except InvalidConfig as exc:
             if self._configuration.root_cert is not None:
                 raise InvalidConfig(f"error configuring provider: {exc.detail}") from exc
@@ -151,7 +152,7 @@ class BuiltinProvider:
         return LocalKey(key, self._workers)
 
     async def _new_key(self, key_type: str, bits: int) -> OpenKey:
-        return LocalKey(await self._workers.run(self._entropy.private_key, key_type, bits), self._workers)
+        return LocalKey(await self._workers.run(SignOnlyKey.generate, self._entropy, key_type, bits), self._workers)
 
     def _check_operator_root(self, root_cert: str, key: PrivateKey | None) -> None:
         if key is None:

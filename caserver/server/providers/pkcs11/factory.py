@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from caserver.common.environment import Clock, Entropy, Workers
-from caserver.common.text.fields import Fields, Secret
+from caserver.common.text.fields import Fields
 from caserver.pki.operator_root import WITHOUT_URI
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.builtin.factory import read_root_cert
 from caserver.server.providers.builtin.provider import Root
 from caserver.server.providers.pkcs11.device import Device, Module
@@ -89,7 +90,7 @@ class Pkcs11Factory(ProviderFactory):
         trust_domain: str,
         cluster_id: str,
         root: CARoot | None,
-        signing_key: Secret | None,
+        signing_key: SignOnlyKey | None,
     ) -> Provider:
         """Build the provider."""
         known = None

@@ -10,8 +10,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from caserver.common.environment import Clock, Entropy, Workers
-from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.ports import Backend, Leftovers, Provider, ProviderFactory
 from caserver.server.providers.vault import config_keys, naming
 from caserver.server.providers.vault.settings import FIELDS, VaultConfiguration, VaultLocal
@@ -65,7 +65,7 @@ class VaultFactory(ProviderFactory):
         trust_domain: str,
         cluster_id: str,
         root: CARoot | None,
-        signing_key: Secret | None,
+        signing_key: SignOnlyKey | None,
     ) -> Provider:
         """Build the provider."""
         from caserver.server.providers.vault.provider import VaultProvider  # noqa: PLC0415 - see above

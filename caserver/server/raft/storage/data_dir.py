@@ -21,7 +21,7 @@ from msgspec.structs import asdict, replace
 from caserver.errors import Corrupt
 from caserver.server.internode.membership import FIRST_GENERATION, RESTORED, Membership
 from caserver.server.keys.file_keys import FileKeys, Unreadable
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import FIRST_INDEX, Entry
 from caserver.server.raft.ports import Disk
 from caserver.server.raft.storage.journal import (
@@ -128,13 +128,13 @@ class Marker(msgspec.Struct, frozen=True):
 class DataDir:
     """An opened, locked data directory; lives on the Raft thread. Make one with ``open``."""
 
-    def __init__(self, disk: Disk, marker: Marker, keyring: Keyring, *, starting: bool = False) -> None:
+    def __init__(self, disk: Disk, marker: Marker, keys: StorageKeys, *, starting: bool = False) -> None:
         """``starting``: a server runs on it from now on; False for a command that only reads."""
         self._disk = disk
         self._starting = starting
-        self._keyring = keyring
-        self._marker_keys = keyring.file_keys(MARKER_FILE)
-        self.snapshots = SnapshotFile(disk, keyring, lambda: self.marker.owner)
+        self._keys = keys
+        self._marker_keys = keys.for_file(MARKER_FILE)
+        self.snapshots = SnapshotFile(disk, keys, lambda: self.marker.owner)
         self.marker = marker
 
     @classmethod
@@ -142,7 +142,7 @@ class DataDir:
         cls,
         disk: Disk,
         *,
-        keyring: Keyring,
+        keys: StorageKeys,
         node: str,
         names: Collection[str],
         rejoin: bool = False,
@@ -153,8 +153,8 @@ class DataDir:
         OSError if another process holds it or it cannot be read; Corrupt, with a remedy, if this server must not run on it.
         """
         disk.lock()
-        fresh, keys = Marker.of(node, names), keyring.file_keys(MARKER_FILE)
-        stored, fault = _look(disk, keys)
+        fresh, marker_keys = Marker.of(node, names), keys.for_file(MARKER_FILE)
+        stored, fault = _look(disk, marker_keys)
         if stored is not None and stored.removed:
             raise Removed(REMOVED)
         if stored is not None and (stored.initialised or stored.imported):
@@ -169,28 +169,28 @@ class DataDir:
         if stored is not None and stored.node != node:  # it never had a vote, and its log belongs to the former name
             disk.replace(SNAPSHOT_FILE, None)  # first: a snapshot without a log is refused
             disk.replace(JOURNAL_FILE, None)
-        if (content := marker.encode(keys)) != disk.read(MARKER_FILE):
+        if (content := marker.encode(marker_keys)) != disk.read(MARKER_FILE):
             disk.replace(MARKER_FILE, content)
-        return cls(disk, marker, keyring, starting=True)
+        return cls(disk, marker, keys, starting=True)
 
     @classmethod
-    def reopen(cls, disk: Disk, keyring: Keyring) -> DataDir:
+    def reopen(cls, disk: Disk, keys: StorageKeys) -> DataDir:
         """Lock the directory of a stopped server, with the names in its marker instead of those in the configuration.
 
         OSError if another process holds it or it cannot be read; Corrupt, with a remedy, if no server may run on it.
         """
         disk.lock()
-        marker, fault = _look(disk, keyring.file_keys(MARKER_FILE))
+        marker, fault = _look(disk, keys.for_file(MARKER_FILE))
         _require_sound(marker, fault, single=marker is not None and marker.single)
         if marker is None:
             raise Corrupt(f"there is no {MARKER_FILE} here, no server has run on it: give the data_dir of a server")
-        return cls(disk, marker, keyring)
+        return cls(disk, marker, keys)
 
     def load(self, *, on_fault: Callable[[OSError], None]) -> tuple[Journal, Snapshot | None]:
         """Open snapshot and journal and align them; Corrupt, with a remedy, if they cannot be trusted."""
         try:
             snapshot = self.snapshots.load(renew=self._starting)
-            journal = Journal(self._disk, keyring=self._keyring, owner=self.marker.owner, on_fault=on_fault)
+            journal = Journal(self._disk, keys=self._keys, owner=self.marker.owner, on_fault=on_fault)
             if journal.torn_bytes:
                 _log.warning("cut an unfinished write off the journal", bytes=journal.torn_bytes, acknowledged=False)
             journal.align(None if snapshot is None else (snapshot.previous, snapshot.last))
@@ -201,12 +201,12 @@ class DataDir:
         return journal, snapshot
 
     def rekey(self, journal: Journal) -> None:
-        """Store all files under the key that is now the current one of the keyring, durable on return. OSError."""
-        former, self._marker_keys = self._marker_keys, self._keyring.file_keys(MARKER_FILE)
+        """Store all files under the key that is now the current one, durable on return. OSError."""
+        former, self._marker_keys = self._marker_keys, self._keys.for_file(MARKER_FILE)
         if former.current != self._marker_keys.current:
             self._disk.replace(MARKER_FILE, self.marker.encode(self._marker_keys))
-        self.snapshots.rekey(self._keyring)
-        journal.rekey(self._keyring)
+        self.snapshots.rekey(self._keys)
+        journal.rekey(self._keys)
 
     @property
     def initialised(self) -> bool:
@@ -375,16 +375,16 @@ def cluster_of(directory: Path) -> str | None:
     return cluster_id if isinstance(cluster_id, str) else None
 
 
-def stored_marker(disk: Disk, keyring: Keyring) -> Marker | None:
+def stored_marker(disk: Disk, keys: StorageKeys) -> Marker | None:
     """Return the marker of a locked directory, None if it is new; Corrupt if there are files of an unknown owner."""
-    marker, fault = _look(disk, keyring.file_keys(MARKER_FILE))
+    marker, fault = _look(disk, keys.for_file(MARKER_FILE))
     if marker is None and fault is not None:
         raise Corrupt(f"{fault}; move the files of the data directory away first")
     return marker
 
 
 def install(
-    disk: Disk, marker: Marker, *, keyring: Keyring, snapshot: bytes, entries: Sequence[Entry], term: int
+    disk: Disk, marker: Marker, *, keys: StorageKeys, snapshot: bytes, entries: Sequence[Entry], term: int
 ) -> None:
     """Replace the content of a locked directory by this state and log, durable on return. OSError.
 
@@ -392,20 +392,20 @@ def install(
     A crash at any step leaves the former content, or a directory on which no server starts and that can be imported again.
     The former files of a voter are kept under other names.
     """
-    former = stored_marker(disk, keyring)
+    former = stored_marker(disk, keys)
     if former is not None and former.has_voters_log:
         for name in _KEPT:
             if (content := disk.read(name)) is not None:
                 disk.replace(name + _OLD, content)
-    overwrite(disk, marker, keyring=keyring, snapshot=snapshot, entries=entries, term=term)
+    overwrite(disk, marker, keys=keys, snapshot=snapshot, entries=entries, term=term)
 
 
 def overwrite(
-    disk: Disk, marker: Marker, *, keyring: Keyring, snapshot: bytes, entries: Sequence[Entry], term: int
+    disk: Disk, marker: Marker, *, keys: StorageKeys, snapshot: bytes, entries: Sequence[Entry], term: int
 ) -> None:
     """Like ``install``, but neither read nor keep the former files."""
-    marker, keys = replace(marker, origin=entries[-1][1]), keyring.file_keys(MARKER_FILE)
-    disk.replace(MARKER_FILE, replace(marker, importing=True).encode(keys))
-    SnapshotFile(disk, keyring, lambda: marker.owner).write(snapshot)
-    replace_file(disk, keyring=keyring, owner=marker.owner, entries=entries, term=term)
-    disk.replace(MARKER_FILE, marker.encode(keys))
+    marker, marker_keys = replace(marker, origin=entries[-1][1]), keys.for_file(MARKER_FILE)
+    disk.replace(MARKER_FILE, replace(marker, importing=True).encode(marker_keys))
+    SnapshotFile(disk, keys, lambda: marker.owner).write(snapshot)
+    replace_file(disk, keys=keys, owner=marker.owner, entries=entries, term=term)
+    disk.replace(MARKER_FILE, marker.encode(marker_keys))

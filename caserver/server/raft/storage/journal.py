@@ -34,7 +34,7 @@ from pysyncobj import journal as pysyncobj_journal
 
 from caserver.errors import Corrupt
 from caserver.server.keys.file_keys import MAC_BYTES, FileKey, FileKeys, Unreadable, other_format
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import FIRST_INDEX, LIST, Configuration, Entry, control_in
 from caserver.server.raft.ports import Disk
 from caserver.server.state.stored.sealed import KEY_ID_BYTES
@@ -222,10 +222,10 @@ def _is_followed(content: bytes, offset: int, mark: bytes, key: FileKey) -> bool
     return False
 
 
-def replace_file(disk: Disk, *, keyring: Keyring, owner: Owner, entries: Sequence[Entry], term: int) -> None:
+def replace_file(disk: Disk, *, keys: StorageKeys, owner: Owner, entries: Sequence[Entry], term: int) -> None:
     """Write a new journal of committed ``entries`` without a vote, atomically and durably. OSError."""
     contents = Contents(owner, list(entries), term, commit=entries[-1][1])
-    disk.replace(JOURNAL_FILE, contents.encode(keyring.file_keys(JOURNAL_FILE).current))
+    disk.replace(JOURNAL_FILE, contents.encode(keys.for_file(JOURNAL_FILE).current))
 
 
 class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj ships no types
@@ -234,18 +234,18 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
     pysyncobj calls the methods in mixed case.
     """
 
-    def __init__(self, disk: Disk, *, keyring: Keyring, owner: Owner, on_fault: Callable[[OSError], None]) -> None:
+    def __init__(self, disk: Disk, *, keys: StorageKeys, owner: Owner, on_fault: Callable[[OSError], None]) -> None:
         self._disk = disk
         self._on_fault = on_fault
         self._failure: OSError | None = None
-        keys = keyring.file_keys(JOURNAL_FILE)
-        self._key = keys.current
+        file_keys = keys.for_file(JOURNAL_FILE)
+        self._key = file_keys.current
         content = disk.read(JOURNAL_FILE)
         self.is_new = content is None
         self.torn_bytes = 0  # length of an unfinished last write that was cut off
         self._contents = Contents(owner)
         if content is not None:
-            self._contents, self.torn_bytes = _read(content, keys)
+            self._contents, self.torn_bytes = _read(content, file_keys)
         self._take(owner)
         self._lists: dict[int, Configuration] = {}  # by index of the entry that holds it, ascending
         self._note_lists(self._contents.entries)
@@ -302,10 +302,10 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
         if self._failure is not None:
             raise JournalFailed(f"the journal stopped: {self._failure}") from self._failure
 
-    def rekey(self, keyring: Keyring) -> None:
+    def rekey(self, keys: StorageKeys) -> None:
         """Write the file again if the current key is another one, atomically and durably."""
         self._require_working()
-        if (key := keyring.file_keys(JOURNAL_FILE).current) != self._key:
+        if (key := keys.for_file(JOURNAL_FILE).current) != self._key:
             self._key = key
             self._attempt(self._replace)
 

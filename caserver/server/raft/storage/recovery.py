@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from caserver.errors import Corrupt
 from caserver.server.internode.membership import FIRST_GENERATION, RESTORED, generation_number, next_generation
 from caserver.server.keys.file_keys import FileKeys, Unreadable
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import COMMAND, CONTROL, FIRST_INDEX, LIST, Entry
 from caserver.server.raft.ports import Disk, StateMachine
 from caserver.server.raft.storage import data_dir, snapshot_file
@@ -78,12 +78,12 @@ class Export:
             raise Corrupt(f"the export cannot be read: {exc}") from exc
 
 
-def export(disk: Disk, machine: StateMachine[Any, Any, Any], keyring: Keyring) -> Export:
+def export(disk: Disk, machine: StateMachine[Any, Any, Any], keys: StorageKeys) -> Export:
     """Export the data directory on ``disk``; ``machine`` is a new one and holds the state afterwards.
 
     OSError if a process holds the directory; Corrupt, with a remedy, if it cannot be trusted.
     """
-    directory = DataDir.reopen(disk, keyring)
+    directory = DataDir.reopen(disk, keys)
     marker = directory.marker
     journal, snapshot = directory.load(on_fault=lambda _: None)
     entries: list[Entry] = journal[:]
@@ -196,14 +196,14 @@ def _too_few(servers: tuple[str, ...], missing: tuple[str, ...], exports: Sequen
     )
 
 
-def install(disk: Disk, plan: Import, *, keyring: Keyring, node: str, names: Collection[str]) -> bool:
+def install(disk: Disk, plan: Import, *, keys: StorageKeys, node: str, names: Collection[str]) -> bool:
     """Import ``plan`` into the directory of ``node`` in the new list ``names``; False if that was done already.
 
     OSError if a process holds the directory or it cannot be written; RecoveryRefused or Corrupt, with the directory as it
     was, if this server must not import it.
     """
     disk.lock()
-    stored = data_dir.stored_marker(disk, keyring)
+    stored = data_dir.stored_marker(disk, keys)
     if stored is not None and not stored.importing and _has_begun(stored):
         if stored.node == node and stored.generation == plan.generation:
             return False
@@ -211,12 +211,12 @@ def install(disk: Disk, plan: Import, *, keyring: Keyring, node: str, names: Col
         _require_not_behind(stored, plan)
         has_log = disk.read(JOURNAL_FILE) is not None
         if has_log and stored.has_voters_log and stored.generation == plan.chosen.generation:
-            _require_unchanged(DataDir(disk, stored, keyring), plan, node)
+            _require_unchanged(DataDir(disk, stored, keys), plan, node)
     snapshot = plan.chosen.snapshot
     data_dir.install(
         disk,
         replace(Marker.of(node, names), generation=plan.generation, cluster_id=plan.cluster_id),
-        keyring=keyring,
+        keys=keys,
         snapshot=plan.chosen.content,
         entries=[snapshot.previous, snapshot.last],
         term=max(each.node_term for each in plan.exports),
@@ -224,22 +224,22 @@ def install(disk: Disk, plan: Import, *, keyring: Keyring, node: str, names: Col
     return True
 
 
-def is_new(disk: Disk, keyring: Keyring) -> bool:
+def is_new(disk: Disk, keys: StorageKeys) -> bool:
     """Lock the directory, and return whether it holds nothing of a cluster, or only an interrupted ``begin``."""
     disk.lock()
-    stored = data_dir.stored_marker(disk, keyring)
+    stored = data_dir.stored_marker(disk, keys)
     return stored is None or not _has_begun(stored) or (stored.importing and stored.restored)
 
 
 def begin(
-    disk: Disk, state: Iterable[bytes], cluster_id: str | None, *, keyring: Keyring, node: str, names: Collection[str]
+    disk: Disk, state: Iterable[bytes], cluster_id: str | None, *, keys: StorageKeys, node: str, names: Collection[str]
 ) -> None:
     """Begin the log of a new, locked directory with an encoded state. Only servers with the same state connect."""
     previous, last = (CONTROL, FIRST_INDEX + 1, 1), (CONTROL, FIRST_INDEX + 2, 1)
     content = snapshot_file.encode(previous=previous, last=last, slices=state)
     generation = next_generation(FIRST_GENERATION, content) + RESTORED
     marker = replace(Marker.of(node, names), generation=generation, cluster_id=cluster_id)
-    data_dir.overwrite(disk, marker, keyring=keyring, snapshot=content, entries=[previous, last], term=1)
+    data_dir.overwrite(disk, marker, keys=keys, snapshot=content, entries=[previous, last], term=1)
 
 
 _MOVE = "move its data directory away first if you need nothing in it"

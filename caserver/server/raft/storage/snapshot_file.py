@@ -16,7 +16,7 @@ import msgspec
 
 from caserver.errors import Corrupt
 from caserver.server.keys.file_keys import MAC_BYTES
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import Entry
 from caserver.server.raft.ports import Disk
 from caserver.server.raft.storage.journal import Damaged, Owner, require_magic
@@ -69,21 +69,21 @@ def decode(content: bytes) -> Snapshot:
 class SnapshotFile:
     """The file in the data directory, authenticated with the cluster secret."""
 
-    def __init__(self, disk: Disk, keyring: Keyring, owner: Callable[[], Owner]) -> None:
+    def __init__(self, disk: Disk, keys: StorageKeys, owner: Callable[[], Owner]) -> None:
         """The MAC also covers the ``owner``: the snapshot of another server may hold uncommitted entries."""
         self._disk = disk
-        self._keys = keyring.file_keys(SNAPSHOT_FILE)
+        self._keys = keys.for_file(SNAPSHOT_FILE)
         self._owner = owner
 
     def write(self, content: bytes) -> None:
         """Store the bytes from ``encode``, durable on return. OSError leaves the former file unchanged."""
         self._disk.replace(SNAPSHOT_FILE, b"".join((SNAPSHOT_MAGIC, self._keys.tag(self._covered(content)), content)))
 
-    def rekey(self, keyring: Keyring) -> None:
+    def rekey(self, keys: StorageKeys) -> None:
         """Use other keys, and store the file again if the current one changes. No other thread may write meanwhile."""
-        keys = keyring.file_keys(SNAPSHOT_FILE)
-        content = None if keys.current == self._keys.current else self.content()
-        self._keys = keys
+        file_keys = keys.for_file(SNAPSHOT_FILE)
+        content = None if file_keys.current == self._keys.current else self.content()
+        self._keys = file_keys
         if content is not None:
             self.write(content)
 

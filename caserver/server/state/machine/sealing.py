@@ -19,17 +19,7 @@ from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.machine.sealed_paths import Owners, SealedPath, sealed_paths
 from caserver.server.state.stored.commands import Command, RestoreChunk
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.sealed import PENDING_KEY_PURPOSE, Sealed, sealed_key_id
-
-__all__ = [
-    "PENDING_KEY_PURPOSE",
-    "erases",
-    "keys_in_command",
-    "keys_in_state",
-    "purpose_of",
-    "sealed_values",
-    "with_sealed_values",
-]
+from caserver.server.state.stored.sealed import Sealed, sealed_key_id
 
 
 class _Place(Struct, frozen=True):

@@ -10,6 +10,7 @@ from msgspec import Struct
 from caserver.common.text.fields import REDACTED, Secret, fold, format_go_duration
 from caserver.common.text.pem import meaning
 from caserver.pki.dns_names import template_of
+from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.state.settings.configuration import (
     DEFAULT_PROVIDER,
     INITIAL_DEFAULTS,
@@ -80,13 +81,13 @@ def short_duration(seconds: float) -> str:
 
 def _values(configuration: CAConfiguration) -> dict[str, object]:
     """Return all settings by key; equal values mean the same."""
-    effective, private_key = configuration.effective, configuration.private_key
+    effective = configuration.effective
     values: dict[str, object] = {"Provider": configuration.provider, "TrustDomain": configuration.trust_domain}
     values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
     values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
     values["LeafCommonName"] = template_of(effective.subject_domain) if effective.subject_domain else ""
     values["RootCert"] = configuration.root_cert and [meaning(configuration.root_cert)]
-    values["PrivateKey"] = private_key and Secret(meaning(private_key.reveal()))
+    values["PrivateKey"] = configuration.private_key
     values["KeyLabel"] = name.label if (name := configuration.key_name) and not name.made else None
     values |= configuration.settings.values
     return {**values, "ForceWithoutCrossSigning": configuration.force_without_cross_signing}
@@ -102,7 +103,7 @@ def _shown(key: str, value: object) -> str:
             return ""
         case bool():
             return "true" if value else "false"
-        case Secret():
+        case Secret() | OperatorKey():
             return REDACTED
         case list():
             return "a certificate"

@@ -18,10 +18,11 @@ from typing import Protocol
 import msgspec
 
 from caserver.common.text import pem, untrusted_json
-from caserver.common.text.fields import Fault, Fields, Secret, fault_text, fold, nearest
-from caserver.errors import Corrupt, InvalidConfig
+from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest
+from caserver.errors import InvalidConfig
 from caserver.pki.spiffe import normalise_cluster_id
-from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.private_keys import OperatorKey
+from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.state.settings.config_reader import SHARED_KEYS, ConfigReader, quoted
 from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.custody import Custody
@@ -36,9 +37,6 @@ INITIAL_DEFAULTS: Mapping[str, object] = {
     "IntermediateCertTTL": "8760h",
     "RotationPeriod": "2160h",
 }
-# The sealed value of a stored configuration: the operator's key, or all secrets of the provider as a JSON object.
-_PRIVATE_KEY = "PrivateKey"
-_SECRET_NAME = re.compile(rf"{_PRIVATE_KEY}|[A-Z][a-z0-9_-]*Secrets")
 
 _DECODE_FAILED = "Bad request: Request decode failed: "
 _UNKNOWN_PROVIDER = "could not initialize provider: unknown CA provider "
@@ -66,7 +64,7 @@ class CAConfiguration(msgspec.Struct, frozen=True):
     provider: str
     given: Mapping[str, object]  # the caller's Config in its order of keys; secrets are "<redacted>"
     effective: Effective
-    private_key: Secret | None = None  # PEM
+    private_key: OperatorKey | None = None
     root_cert: str | None = None  # PEM, byte for byte as given
     force_without_cross_signing: bool = False
     cluster_id: str | None = None  # lower-case UUID, where Config carries one
@@ -260,13 +258,13 @@ def _snake_case(key: re.Match[str]) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", key[0]).lower()
 
 
-def seal(configuration: CAConfiguration, keyring: Keyring, nonce: bytes) -> StoredConfiguration:
+def seal(configuration: CAConfiguration, seals: ConfigurationSeals, nonce: bytes) -> StoredConfiguration:
     """Return the stored form of ``configuration``; ``nonce`` is 12 new random bytes for its one sealed value."""
     secrets: tuple[tuple[str, Sealed], ...] = ()
-    hidden = _hidden(configuration)
-    if hidden is not None:
-        name, plaintext = hidden
-        secrets = ((name, keyring.seal(plaintext.encode(), purpose=secret_purpose(name), nonce=nonce)),)
+    if configuration.private_key is not None:
+        secrets = (seals.seal_operator_key(configuration.private_key, nonce=nonce),)
+    elif of_provider := configuration.settings.secrets:
+        secrets = (seals.seal_provider_secrets(configuration.provider, of_provider, nonce=nonce),)
     return StoredConfiguration(
         provider=configuration.provider,
         given=json.dumps(dict(configuration.given), ensure_ascii=False, separators=(",", ":")),
@@ -278,43 +276,23 @@ def seal(configuration: CAConfiguration, keyring: Keyring, nonce: bytes) -> Stor
     )
 
 
-def _hidden(configuration: CAConfiguration) -> tuple[str, str] | None:
-    """Return the name and the text of the secrets of a configuration, or None."""
-    if configuration.private_key is not None:
-        return _PRIVATE_KEY, configuration.private_key.reveal()
-    secrets = dict(configuration.settings.secrets)
-    return (_secrets_name(configuration.provider), json.dumps(secrets, sort_keys=True)) if secrets else None
-
-
-def _secrets_name(provider: str) -> str:
-    return f"{provider.capitalize()}Secrets"
-
-
-def secret_purpose(key: str) -> str:
-    """Return the purpose that a secret of a configuration is sealed for; Corrupt for an unknown name."""
-    if not _SECRET_NAME.fullmatch(key):
-        raise Corrupt(f"the stored configuration holds a secret {key[:64]!r}, which this release does not know")
-    return f"ca-configuration/{key}"
-
-
-def open_stored(stored: StoredConfiguration, keyring: Keyring, formats: Formats) -> CAConfiguration:
+def open_stored(stored: StoredConfiguration, seals: ConfigurationSeals, formats: Formats) -> CAConfiguration:
     """Reverse ``seal``; Corrupt if a secret does not open, InvalidConfig for an unknown provider. Erased secrets are absent."""
     if stored.provider not in formats:
         raise InvalidConfig(f"{_UNKNOWN_PROVIDER}{quoted(stored.provider)}")
     given = json.loads(stored.given)
-    secrets = {name: keyring.open(value, purpose=secret_purpose(name)).decode() for name, value in stored.secrets}
     cluster_id = Fields(given).text("ClusterID")
     return CAConfiguration(
         provider=stored.provider,
         given=given,
         effective=stored.effective,
-        private_key=Secret(secrets[_PRIVATE_KEY]) if _PRIVATE_KEY in secrets else None,
+        private_key=seals.open_operator_key(stored),
         root_cert=stored.root_cert,
         force_without_cross_signing=stored.force_without_cross_signing,
         cluster_id=None if cluster_id is None else normalise_cluster_id(cluster_id),
         key_name=stored.key_name or None,
         trust_domain=Fields(given).text("TrustDomain") or None,
-        settings=formats[stored.provider].opened(given, json.loads(secrets.get(_secrets_name(stored.provider), "{}"))),
+        settings=formats[stored.provider].opened(given, seals.open_provider_secrets(stored)),
     )
 
 
@@ -326,7 +304,7 @@ def same_meaning(one: CAConfiguration, other: CAConfiguration) -> bool:
         and one.effective == other.effective
         and one.force_without_cross_signing == other.force_without_cross_signing
         and same_pem(one.root_cert, other.root_cert)
-        and same_pem(one.private_key, other.private_key)
+        and one.private_key == other.private_key
         and one.key_name == other.key_name
         and one.settings == other.settings
     )
@@ -396,12 +374,11 @@ def _accepts(accepted: tuple[type, ...], value: object) -> bool:
     return isinstance(value, accepted)
 
 
-def same_pem(one: Secret | str | None, other: Secret | str | None) -> bool:
-    """Return whether two PEM texts hold the same key or certificates."""
+def same_pem(one: str | None, other: str | None) -> bool:
+    """Return whether two PEM texts hold the same certificates."""
     if one is None or other is None:
         return one is other
-    first, second = (each.reveal() if isinstance(each, Secret) else each for each in (one, other))
-    return pem.meaning(first) == pem.meaning(second)
+    return pem.meaning(one) == pem.meaning(other)
 
 
 def _as_mapping(value: object) -> Mapping[str, object]:

@@ -12,6 +12,7 @@ from typing import NewType
 from caserver.errors import Corrupt
 
 KEY_ID_BYTES = 8
+NONCE_BYTES = 12
 Sealed = NewType("Sealed", bytes)
 
 HMAC_KEY_PURPOSE = "acl/hmac-key"  # the key for token hashes

@@ -15,7 +15,6 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
-from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
 from caserver.pki.chain import check_external_leaf
@@ -76,7 +75,7 @@ class Subject:
         root: CARoot | None = None if prepared is None else listed(prepared, provider=self.kind)
         if self.kind == "vault":
             return self._vault.provider(configuration, root)
-        key = None if prepared is None or prepared.signing_key is None else Secret(prepared.signing_key.reveal())
+        key = None if prepared is None else prepared.signing_key
         if root is not None and configuration.key_name:
             root = replace(root, key_name=configuration.key_name)
         return self._factory.build(

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied, Unavailable
-from caserver.server.acl.gate import HMAC_KEY_PURPOSE, Gate, TokenHasher, admit
+from caserver.server.acl.gate import Gate, TokenHasher, admit
 from caserver.server.acl.permissions import (
     ACL_MODE,
     MANAGEMENT,
@@ -26,6 +26,7 @@ from caserver.server.acl.refusals import Refusals, log_refusal
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
 from caserver.server.state.stored.commands import (
     ACLInitialize,
@@ -38,6 +39,7 @@ from caserver.server.state.stored.commands import (
 )
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied
+from caserver.server.state.stored.sealed import HMAC_KEY_PURPOSE
 from tests.testkit.builders.acl_states import MANAGEMENT as BUILTIN
 from tests.testkit.builders.acl_states import policy, token
 from tests.testkit.builders.states import CLUSTER_ID, stored
@@ -57,7 +59,7 @@ class Rig:
         sealed = KEYRING.seal(b"h" * 32, purpose=HMAC_KEY_PURPOSE, nonce=NONCE)
         self.log.commit(Initialize(self.now, CLUSTER_ID, stored(), sealed))
         self.log.commit(ACLInitialize(self.now, None, BUILTIN, None))
-        self.hasher = TokenHasher(keyring)
+        self.hasher = TokenHasher(TokenKey(keyring))
         self.gate = Gate(
             self.log,
             settings=lambda: settings,

@@ -27,6 +27,8 @@ from caserver.server.audit.changes import ROUTINE, described
 from caserver.server.audit.file import AuditFile
 from caserver.server.audit.recent import RecentEvents
 from caserver.server.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
+from caserver.server.keys.audit_keys import AuditKeys
+from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import (
     ChangeConfiguration,
     IssuedLeaf,
@@ -96,10 +98,15 @@ class RunningTrail:
 async def running_trail(tmp_path: Path, *, required: bool = False) -> AsyncIterator[RunningTrail]:
     path = tmp_path / "audit.log"
     clock = ManualClock()
-    file = FailingFile(str(path), server="ca1", keyring=KEYRING, clock=clock)
+    file = FailingFile(str(path), server="ca1", keys=AuditKeys(KEYRING), clock=clock)
     trail = Trail(file, workers=InlineWorkers(), clock=clock, required=required)
     recent = RecentEvents(clock, server="ca1")
-    audit = Audit(trail, recent=recent, accessor=lambda caller: "" if caller.token is None else "a-1", keyring=KEYRING)
+    audit = Audit(
+        trail,
+        recent=recent,
+        accessor=lambda caller: "" if caller.token is None else "a-1",
+        comparer=SecretComparer(KEYRING),
+    )
     task = asyncio.get_running_loop().create_task(trail.run())
     try:
         yield RunningTrail(path, file, trail, audit, clock)
@@ -168,7 +175,7 @@ async def test_a_new_partner_shows_its_source_services_and_roots() -> None:
     before = CAState(raised_to=HIGHEST_LEVEL)
     command = AddPartner("r-1", 5, 0, partner())
 
-    line = described(command, before, apply(before, command)[0], KEYRING)
+    line = described(command, before, apply(before, command)[0], SecretComparer(KEYRING))
     assert (line["partner"], line["changed"]["services"]) == ("eu.example", [None, ("web",)])
     assert line["changed"].keys() >= {"urls", "roots"}
 
@@ -315,7 +322,9 @@ async def test_a_change_of_the_acl_mode_shows_both_modes() -> None:
     on, off = (structs.replace(ACLState(), mode=ACLMode(enabled, default_allow=False)) for enabled in (True, False))
     command = SetACLMode("r-1", 0, ACLMode(enabled=False, default_allow=False))
 
-    line = described(command, structs.replace(CAState(), acl=on), structs.replace(CAState(), acl=off), KEYRING)
+    line = described(
+        command, structs.replace(CAState(), acl=on), structs.replace(CAState(), acl=off), SecretComparer(KEYRING)
+    )
     assert line["changed"] == {"mode": ['enabled, default policy "deny"', "disabled"]}
 
 
@@ -325,7 +334,10 @@ async def test_a_private_key_that_a_release_stored_with_an_auth_method_is_never_
     before, _ = apply(CAState(), SetAuthMethod("r-1", 0, stored, 0))
     command = SetAuthMethod("r-2", 0, clean, before.acl.auth_method("m1").modify_index)
 
-    for shown in (described(command, before, apply(before, command)[0], KEYRING), AuthMethodAnswer.of(stored)):
+    for shown in (
+        described(command, before, apply(before, command)[0], SecretComparer(KEYRING)),
+        AuthMethodAnswer.of(stored),
+    ):
         assert (key.splitlines()[1] in str(shown), public.splitlines()[1] in str(shown)) == (False, True)
 
 
@@ -333,14 +345,14 @@ async def test_a_denial_shows_the_service() -> None:
     command = SetDenied("r-1", 0, "old", denied=True)
     after, _ = apply(CAState(), command)
 
-    line = described(command, CAState(), after, KEYRING)
+    line = described(command, CAState(), after, SecretComparer(KEYRING))
     assert (line["service"], line["changed"]) == ("old", {"denied": [False, True]})
 
 
 async def test_a_change_with_an_unknown_outcome_is_marked() -> None:
     command = DeleteToken("r-1", 0, "t-1")
 
-    assert described(command, CAState(), None, KEYRING) == {
+    assert described(command, CAState(), None, SecretComparer(KEYRING)) == {
         "operation": "DeleteToken",
         "token": "t-1",
         "request_id": "r-1",
@@ -376,7 +388,7 @@ async def test_a_hanging_disk_is_shown(tmp_path: Path) -> None:
             super().write(records)
 
     clock, worker = ManualClock(), ThreadWorkers(1)
-    file = HangingFile(str(tmp_path / "audit.log"), server="ca1", keyring=KEYRING, clock=clock)
+    file = HangingFile(str(tmp_path / "audit.log"), server="ca1", keys=AuditKeys(KEYRING), clock=clock)
     trail = Trail(file, workers=worker, clock=clock, required=True)
     task = asyncio.get_running_loop().create_task(trail.run())
     trail.write("test")
@@ -434,7 +446,7 @@ async def test_leadership_moves_on_while_required_lines_cannot_be_written(tmp_pa
 
 async def test_the_last_lines_are_written_at_the_end(tmp_path: Path) -> None:
     worker = ThreadWorkers(1)
-    file = AuditFile(str(tmp_path / "audit.log"), server="ca1", keyring=KEYRING, clock=SystemClock())
+    file = AuditFile(str(tmp_path / "audit.log"), server="ca1", keys=AuditKeys(KEYRING), clock=SystemClock())
     trail = Trail(file, workers=worker, clock=SystemClock())
     task = asyncio.get_running_loop().create_task(trail.run())
     for _ in range(3):

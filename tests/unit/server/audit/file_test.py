@@ -17,6 +17,7 @@ from caserver.server.audit.chain import record
 from caserver.server.audit.file import AuditFile
 from caserver.server.audit.verification import gaps, judge, last_lines
 from caserver.server.config.audit_settings import STDOUT
+from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.resource_limits import files_limited_to
@@ -26,7 +27,7 @@ CLOCK = ManualClock()
 
 
 def opened(path: Path, keyring: Keyring = KEYRING) -> AuditFile:
-    return AuditFile(str(path), server="ca1", keyring=keyring, clock=CLOCK)
+    return AuditFile(str(path), server="ca1", keys=AuditKeys(keyring), clock=CLOCK)
 
 
 def write(file: AuditFile, *services: str) -> None:
@@ -45,7 +46,9 @@ def lines(path: Path) -> list[dict[str, Any]]:
 
 
 def faults(*paths: Path, keyring: Keyring = KEYRING) -> list[str]:
-    parts = [judge(path.name, path.read_bytes().splitlines(keepends=True), keyring.audit_keys) for path in paths]
+    parts = [
+        judge(path.name, path.read_bytes().splitlines(keepends=True), AuditKeys(keyring).by_id()) for path in paths
+    ]
     missing, _ = gaps(parts)
     return [fault for part in parts for fault in part.faults] + missing
 
@@ -192,7 +195,7 @@ def test_deleted_oldest_lines_are_a_note(tmp_path: Path) -> None:
     write(file, "new")
     file.close()
 
-    part = judge("audit.log", path.read_bytes().splitlines(keepends=True), KEYRING.audit_keys)
+    part = judge("audit.log", path.read_bytes().splitlines(keepends=True), AuditKeys(KEYRING).by_id())
     assert gaps([part]) == ([], ["audit.log: lines before sequence number 3 are in older files"])
     assert last_lines([part])["ca1"].end.seq == 4
 
@@ -254,7 +257,7 @@ def test_standard_output_gets_a_new_chain_at_every_start(capfdbinary: pytest.Cap
     for service in ("web", "api"):
         written(Path(STDOUT), service)
 
-    part = judge("stdout", capfdbinary.readouterr().out.splitlines(keepends=True), KEYRING.audit_keys)
+    part = judge("stdout", capfdbinary.readouterr().out.splitlines(keepends=True), AuditKeys(KEYRING).by_id())
     assert (part.faults, part.notes) == ([], ["a new chain of ca1 begins after sequence number 2"])
 
 
@@ -310,7 +313,7 @@ def test_a_disk_can_fill_at_any_byte_and_again(tmp_path: Path, more: int, then: 
     for room in range(300):
         path, clock = tmp_path / f"{room}.log", ManualClock()
         written(path, "web")
-        file, size = AuditFile(str(path), server="ca1", keyring=KEYRING, clock=clock), path.stat().st_size
+        file, size = AuditFile(str(path), server="ca1", keys=AuditKeys(KEYRING), clock=clock), path.stat().st_size
         records = [record(clock.now(), "e", {"a": {"b": '}"\\é'}})] * 9
         for limit in (room, room + more):
             with files_limited_to(size + limit), pytest.raises(OSError, match="File too large"):
@@ -319,7 +322,7 @@ def test_a_disk_can_fill_at_any_byte_and_again(tmp_path: Path, more: int, then: 
             clock.jump(1)
         rotated = [path.rename(f"{path}.1")] if then == "rotation" else []
         if then == "restart":
-            file = AuditFile(str(path), server="ca1", keyring=KEYRING, clock=clock)
+            file = AuditFile(str(path), server="ca1", keys=AuditKeys(KEYRING), clock=clock)
         file.write(records)
         file.close()
 

@@ -21,6 +21,7 @@ from caserver.server.acl.gate import TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.operations import acl, ca, cluster, federation, grants, jwts, login, pods, receipts
 from caserver.server.operations.request import Request
@@ -157,7 +158,7 @@ async def _built_states() -> States:
     log = servers.log
     await servers.ask(acl.OfferACLMode(False, None), None)
     for name in (OPERATOR, COLLEAGUE):
-        secret_hash = TokenHasher(KEYRING).hash(log.state, secret_of(name))
+        secret_hash = TokenHasher(TokenKey(KEYRING)).hash(log.state, secret_of(name))
         log.commit(commands.SetToken(name, NOW, token(name, secret_hash=secret_hash, policies=(MANAGEMENT_ID,)), 0))
     bare = log.state
     for request in (

@@ -16,6 +16,8 @@ from caserver.server.acl.permissions import MANAGEMENT_RULES, Caller
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.initialization import Initialization
+from caserver.server.keys.bundles import LeaderKeys
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.operations import ca
 from caserver.server.operations.cluster import CommitRestore
 from caserver.server.providers.builtin.factory import BuiltinFactory
@@ -55,7 +57,7 @@ async def test_a_waiting_request_is_refused_if_its_token_was_deleted(name):
         log.hold(BeginChange)
         first = asyncio.ensure_future(node.change(ca.RotateRoot()))
         await settle()
-        secret_hash = TokenHasher(KEYRING).hash(node.state, CALLER.token)
+        secret_hash = TokenHasher(TokenKey(KEYRING)).hash(node.state, CALLER.token)
         log.commit(ACLInitialize(now, ACLMode(enabled=True, default_allow=False), MAY_DO_ALL, None))
         log.commit(SetToken("create", now, token("a1", secret_hash=secret_hash, policies=(MANAGEMENT_ID,)), 0))
         second = asyncio.ensure_future(node.execute(CALLER, WAITING[name](former)))
@@ -87,7 +89,7 @@ class SlowQuorum(FakeLog):
 async def test_a_waiting_request_does_not_initialize_the_ca_after_it_lost_its_permission():
     """No token exists yet, but a reload of the settings may turn ACLs on."""
     log, clock, entropy, allowed = SlowQuorum(), ManualClock(), SeededEntropy(1), True
-    keys = CAKeys({"consul": BuiltinFactory(clock, entropy, InlineWorkers())}, KEYRING)
+    keys = CAKeys({"consul": BuiltinFactory(clock, entropy, InlineWorkers())}, LeaderKeys(KEYRING))
     initialization = Initialization(log, keys=keys, clock=clock, entropy=entropy)
     request = ca.ChangeConfiguration(body=Secret('{"Provider": "consul", "Config": {}}'))
 

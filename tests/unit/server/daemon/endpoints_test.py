@@ -9,6 +9,7 @@ from caserver.common.net.unix_socket import UnixSocket
 from caserver.errors import Misdirected
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon import endpoints
+from caserver.server.keys.https_ca import HttpsCA
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.rigs.nodes import KEYRING
 
@@ -16,7 +17,7 @@ BROWSER = {"accept-language": "en"}
 
 
 def read_endpoints(settings):
-    return endpoints.read_endpoints(settings, KEYRING, datetime.now(UTC))
+    return endpoints.read_endpoints(settings, HttpsCA(KEYRING), datetime.now(UTC))
 
 
 def config(**flags: object) -> AgentConfig:

@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 from caserver.server.daemon.health import LEADERLESS_MAX, STALLED_AFTER, UNLISTED_FOR, Health, Validity
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.ca import Expiry
 from caserver.server.state.stored.commands import Initialize
@@ -35,7 +36,7 @@ class Rig:
             self.log,
             self.raft,
             clock=self.clock,
-            keyring=KEYRING,
+            keys=KeyIDs(KEYRING),
             certificate=lambda: certificate,
             problems=lambda: [("ClockSkew", "the clock is wrong")],
             expiries=lambda: self.expiries,

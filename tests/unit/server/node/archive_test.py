@@ -19,6 +19,7 @@ import pytest
 
 from caserver.errors import InvalidArchive
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.archive import Making, Meta, Server, read, read_meta
 from caserver.server.node.snapshots import verify
@@ -288,7 +289,7 @@ def test_a_state_is_in_memory_once_until_its_seal_is_checked(records: int) -> No
         read_meta(io.BytesIO(data))
         assert tracemalloc.get_traced_memory()[1] < size / 2
         with pytest.raises(InvalidArchive, match="sealed with key"):
-            verify(data, Keyring([bytes(32)]))
+            verify(data, SnapshotKeys(Keyring([bytes(32)])))
         assert tracemalloc.get_traced_memory()[1] < 1.5 * size
     finally:
         tracemalloc.stop()

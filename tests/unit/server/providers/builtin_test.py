@@ -8,7 +8,6 @@ import pytest
 from cryptography import x509
 
 from caserver.common.environment import InlineWorkers
-from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
@@ -190,7 +189,7 @@ async def test_a_later_leader_signs_with_the_same_root() -> None:
         trust_domain=TRUST_DOMAIN,
         root=listed(prepared, provider="consul"),
         cluster_id=CLUSTER_ID,
-        signing_key=Secret(prepared.signing_key.reveal()),
+        signing_key=prepared.signing_key,
     )
     (signed,) = await later.sign_leaves([order()])
     assert isinstance(signed, SignedLeaf)

@@ -11,6 +11,7 @@ from msgspec import structs
 from caserver.errors import Corrupt
 from caserver.server.keys.file_keys import FileKey, FileKeys
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.server.raft.storage.journal import JOURNAL_FILE
 from caserver.server.raft.storage.recovery import EXPORT, Export, export
@@ -77,11 +78,11 @@ def stopped() -> MemoryDisk:
 
 def started(disk: MemoryDisk) -> tuple[CAStateMachine, str | None, bool]:
     """Start a server on ``disk``; return its state, its vote, and whether it is a voter."""
-    journal, _ = DataDir.open(disk, keyring=KEYRING, node="n1", names=NAMES).load(on_fault=unexpected)
+    journal, _ = DataDir.open(disk, keys=StorageKeys(KEYRING), node="n1", names=NAMES).load(on_fault=unexpected)
     vote = journal.getVotedForNodeId()
     disk.close()
     machine = CAStateMachine()
-    voter = export(disk, machine, KEYRING).voter
+    voter = export(disk, machine, StorageKeys(KEYRING)).voter
     disk.close()
     return machine, vote, voter
 
@@ -110,7 +111,7 @@ def forge_snapshot(disk: MemoryDisk) -> None:
 
 def promoted_snapshot(disk: MemoryDisk) -> bytes:
     machine = CAStateMachine()
-    last = export(disk, machine, KEYRING).snapshot
+    last = export(disk, machine, StorageKeys(KEYRING)).snapshot
     disk.close()
     machine.apply(machine.encode(promotion(machine)))
     return encode(previous=last.previous, last=last.last, slices=machine.dump())
@@ -144,7 +145,7 @@ def test_a_forged_entry_behind_the_log_is_cut_off() -> None:
 
 def test_a_forged_export_is_refused() -> None:
     disk = stopped()
-    real = export(disk, CAStateMachine(), KEYRING)
+    real = export(disk, CAStateMachine(), StorageKeys(KEYRING))
     disk.close()
     forged = replace(real, content=promoted_snapshot(disk)).encode(FORGER.file_keys(EXPORT))
 

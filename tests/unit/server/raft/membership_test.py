@@ -8,6 +8,7 @@ import pytest
 
 from caserver.errors import Corrupt
 from caserver.server.internode.membership import Membership
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.messages import Stage
 from caserver.server.raft.ports import Committed
 from caserver.server.raft.storage.data_dir import DataDir
@@ -51,15 +52,15 @@ def test_servers_with_lists_one_server_apart_never_link_and_elect_no_leader() ->
 
 def test_a_member_keeps_its_list_and_does_not_start_on_a_copy_of_another_servers_directory() -> None:
     disk = MemoryDisk()
-    directory = DataDir.open(disk, keyring=KEYRING, node="B", names="ABC")
+    directory = DataDir.open(disk, keys=StorageKeys(KEYRING), node="B", names="ABC")
     directory.load(on_fault=lambda _: None)
     directory.mark_initialised()
     disk.close()
 
-    assert DataDir.open(disk, keyring=KEYRING, node="B", names="ABD").first_servers == ("A", "B", "C")
+    assert DataDir.open(disk, keys=StorageKeys(KEYRING), node="B", names="ABD").first_servers == ("A", "B", "C")
     disk.close()
     with pytest.raises(Corrupt, match="belongs to server B, this is server D"):
-        DataDir.open(disk, keyring=KEYRING, node="D", names="ABC")
+        DataDir.open(disk, keys=StorageKeys(KEYRING), node="D", names="ABC")
 
 
 # -- acknowledgements from before a lost disk
@@ -165,7 +166,7 @@ def imported(node: str) -> MemoryDisk:
     disk = MemoryDisk()
     previous, last = (b"\x00a", 8, 2), (b"\x00b", 9, 2)
     write_snapshot(disk, node=node, previous=previous, last=last, slices=[b"a\nb\n"])
-    replace_file(disk, keyring=KEYRING, owner=Owner(node, None), entries=[previous, last], term=5)
+    replace_file(disk, keys=StorageKeys(KEYRING), owner=Owner(node, None), entries=[previous, last], term=5)
     return disk
 
 

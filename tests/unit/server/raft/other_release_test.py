@@ -4,6 +4,7 @@ import pytest
 
 from caserver.errors import Corrupt
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.data_dir import DATA_FILES, DataDir, stored_marker
 from caserver.server.raft.storage.journal import Contents, Record
 from tests.testkit.doubles.memory_disk import MemoryDisk
@@ -18,7 +19,9 @@ class Later(Record, frozen=True, tag="later"):
 
 def start(disk, node="n1", *, rejoin=False):
     disk.close()
-    DataDir.open(disk, keyring=KEYRING, node=node, names=("n1", "n2", "n3"), rejoin=rejoin).load(on_fault=unexpected)
+    DataDir.open(disk, keys=StorageKeys(KEYRING), node=node, names=("n1", "n2", "n3"), rejoin=rejoin).load(
+        on_fault=unexpected
+    )
 
 
 def assert_refused(disk, attempt):
@@ -49,7 +52,7 @@ def test_a_file_of_another_format_stays(name, content, has_marker):
 
     assert_refused(disk, start)
     assert_refused(disk, lambda disk: start(disk, "n2", rejoin=True))
-    assert_refused(disk, lambda disk: stored_marker(disk, KEYRING))
+    assert_refused(disk, lambda disk: stored_marker(disk, StorageKeys(KEYRING)))
 
 
 def test_an_unknown_record_with_a_valid_mac_is_not_damage():

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from caserver.errors import Corrupt
+from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport, Seals
 from caserver.server.raft.storage.journal import JOURNAL_FILE
@@ -30,7 +31,7 @@ def in_state(state: tuple[str, ...]) -> frozenset[str]:
 
 def keys_of(node: Node, keyring: Keyring = CHANGING) -> StoredKeys[tuple[str, ...]]:
     node.engine.compaction._seals = Seals(of_state=in_state)
-    return StoredKeys(node.engine, node.journal, node.machine, keyring=keyring, seals=Seals(in_command, in_state))
+    return StoredKeys(node.engine, node.journal, node.machine, keys=KeyIDs(keyring), seals=Seals(in_command, in_state))
 
 
 def stored(keys: StoredKeys[tuple[str, ...]], node: Node) -> set[str]:
@@ -166,7 +167,7 @@ def test_an_update_reads_only_new_entries() -> None:
         read.append(command)
         return in_command(command)
 
-    keys = StoredKeys(node.engine, node.journal, node.machine, keyring=CHANGING, seals=Seals(counting, in_state))
+    keys = StoredKeys(node.engine, node.journal, node.machine, keys=KeyIDs(CHANGING), seals=Seals(counting, in_state))
     commit(lab, node, *(f"k{number}" for number in range(50)))
     keys.update()
     keys.update()

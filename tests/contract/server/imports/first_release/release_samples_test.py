@@ -17,9 +17,13 @@ from caserver.host.workload.settings import Workload
 from caserver.pki.host_proof import checked_proof, make_proof
 from caserver.pki.keys import load_private_key, public_key_der
 from caserver.server.acl.gate import TokenHasher
-from caserver.server.authority.ca_keys import open_root_key
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.imports.first_release.migration import any_export, migrate
+from caserver.server.keys.bundles import OfflineKeys
+from caserver.server.keys.raft_keys import StorageKeys
+from caserver.server.keys.sealed_values import SnapshotKeys
+from caserver.server.keys.seals import CASeals, JWTSeals
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.node.snapshots import verify
 from caserver.server.raft.storage.recovery import export
 from caserver.server.state.machine.codec import decode_state
@@ -29,6 +33,7 @@ from caserver.server.state.stored.acl import ACLMode, Grant
 from caserver.server.state.stored.jwt_issuer import key_purpose
 from tests.releases.samples import BUILTIN, DEVICE, FEDERATED, REMOVALS, SAMPLES, VAULT
 from tests.testkit.builders.formats import open_stored
+from tests.testkit.builders.opened_keys import open_root_key, stored_text
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import key_pem
 from tests.testkit.programs.openbao import ROOT_TOKEN
@@ -39,18 +44,18 @@ DENY = ACLSettings(enabled=True, default_allow=False)
 def from_directory(sample):
     node = sample.names[-1]
     disk, machine = sample.disk(node), CAStateMachine()
-    migrate(disk, sample.keyring, node=node, acl=DENY)
+    migrate(disk, OfflineKeys(sample.keyring), node=node, acl=DENY)
     disk.close()
-    export(disk, machine, sample.keyring)
+    export(disk, machine, StorageKeys(sample.keyring))
     return machine.state
 
 
 def from_export(sample):
-    return decode_state(any_export(sample.export(sample.names[-1]), sample.keyring, DENY).snapshot.state)
+    return decode_state(any_export(sample.export(sample.names[-1]), OfflineKeys(sample.keyring), DENY).snapshot.state)
 
 
 def from_backup(sample):
-    return verify((sample.path / "backup.snap").read_bytes(), sample.keyring, keep=None).state
+    return verify((sample.path / "backup.snap").read_bytes(), SnapshotKeys(sample.keyring), keep=None).state
 
 
 def samples_with(file):
@@ -79,6 +84,7 @@ class TestState:
                 assert {"root_issuer", "issuer", "key", "role"} <= dict(root.backend).keys()
             else:
                 assert load_private_key(key).public_key() == certificate.public_key()
+                assert CASeals(sample.keyring).open_root_key(root).public_key() == certificate.public_key()
 
     def test_configuration_and_cleanups_keep_their_secrets(self, sample, read):
         state, answer = read(sample), sample.facts["configuration"]
@@ -86,7 +92,10 @@ class TestState:
 
         assert (opened.given, state.configuration_index) == (answer["Config"], answer["ModifyIndex"])
         if opened.provider == "consul":
-            assert (opened.private_key, opened.effective.leaf_ttl) == (Secret(key_pem("ec-256")), 48 * 3600)
+            assert (stored_text(opened.private_key), opened.effective.leaf_ttl) == (
+                Secret(key_pem("ec-256")),
+                48 * 3600,
+            )
             return
         assert all(root.backend for root in state.roots if root.provider == "vault")
         (cleanup,) = (each for each in state.cleanups if each.backend)
@@ -102,7 +111,7 @@ class TestState:
         assert state.ledger.leaf_count == sum(root.live_leaves for root in state.roots)
 
     def test_tokens_keep_their_secrets_and_policies(self, sample, read):
-        state, hasher = read(sample), TokenHasher(sample.keyring)
+        state, hasher = read(sample), TokenHasher(TokenKey(sample.keyring))
 
         assert state.acl.mode == ACLMode(enabled=True, default_allow=False)
         assert state.acl.token_of(hasher.hash(state, Secret(sample.facts["deleted"]))) is None
@@ -187,6 +196,7 @@ class TestFederated:
         for each in issuer.keys:
             pem = Secret(sample.keyring.open(each.sealed, purpose=key_purpose(each.public.id)).decode())
             assert public_key_der(load_private_key(pem).public_key()) == each.public.der
+            assert public_key_der(JWTSeals(sample.keyring).open_key(each).public_key()) == each.public.der
 
 
 @pytest.mark.parametrize("sample", FEDERATED, ids=str)

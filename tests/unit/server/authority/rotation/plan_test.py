@@ -13,6 +13,8 @@ from caserver.server.authority.rotation.bridge import CrossSign, Without, bridge
 from caserver.server.authority.rotation.intent import Intent
 from caserver.server.authority.rotation.plan import plan_change
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.private_keys import OperatorKey
+from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.operations.ca import Effect, Plan
 from caserver.server.providers.ports import Inspection
 from caserver.server.providers.vault.settings import VaultConfiguration
@@ -29,8 +31,8 @@ DAY = 24 * 3600
 START = datetime.fromtimestamp(NOW - DAY, UTC)
 A, B = (str(operator_root(key, start=START)["RootCert"]) for key in ("ec-256", "ec-384"))
 GENERATED = parse_initial("consul", {})
-OPERATORS = replace(GENERATED, root_cert=A, private_key=Secret(key_pem("ec-256")))
-OTHERS = replace(GENERATED, root_cert=B, private_key=Secret(key_pem("ec-384")))
+OPERATORS = replace(GENERATED, root_cert=A, private_key=OperatorKey(Secret(key_pem("ec-256"))))
+OTHERS = replace(GENERATED, root_cert=B, private_key=OperatorKey(Secret(key_pem("ec-384"))))
 VAULT = replace(GENERATED, provider="vault", settings=VaultConfiguration("root", "inter", "https://v", Secret("s.t")))
 NO_ROOT = Inspection(root_id=None, root_pem=None)
 
@@ -64,7 +66,7 @@ def root(pem: str = A) -> CARoot:
 
 
 def state(*roots: CARoot, stored: CAConfiguration = GENERATED) -> CAState:
-    sealed = seal(stored, Keyring([b"k" * 32]), b"n" * 12)
+    sealed = seal(stored, ConfigurationSeals(Keyring([b"k" * 32])), b"n" * 12)
     return CAState(cluster_id="id", ca_epoch=4, configuration=Configuration(sealed, Index(2), Index(7)), roots=roots)
 
 
@@ -107,7 +109,7 @@ def test_settings_without_effect_on_the_root_are_stored(changes: dict[str, objec
 
 def test_white_space_in_a_key_is_ignored() -> None:
     stored = replace(OPERATORS, root_cert=None)
-    wanted = replace(stored, private_key=Secret(key_pem("ec-256").replace("\n", "\r\n")))
+    wanted = replace(stored, private_key=OperatorKey(Secret(key_pem("ec-256").replace("\n", "\r\n"))))
     assert plan(with_effective(wanted, leaf_ttl=3600), stored).effect is Effect.STORE
 
 

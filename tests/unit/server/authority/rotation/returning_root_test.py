@@ -16,6 +16,7 @@ from caserver.server.api.documents.ca import Roots
 from caserver.server.audit.changes import described
 from caserver.server.authority.rotation.barred_roots import checked_restore, require_not_barred
 from caserver.server.authority.rotation.returning_root import terms_of
+from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import DistrustRoot, Effect, InstallChain, RotateRoot, UndoRotation, WithdrawRoot
 from caserver.server.state.machine.codec import decode_state, encode_state
 from caserver.server.state.machine.removals import bar_roots, barred_roots, remember_chain, withdrawn_ids
@@ -312,7 +313,7 @@ async def test_the_next_leader_completes_a_return_and_the_audit_trail_names_it(n
         assert (active(following).id, await refusals(following)) == (root_id, [])
         assert root_id not in barred_roots(following.state)
     begin = BeginReturn("r", 0, 0, 0, announced.change.configuration, readmits=announced.change.readmits)
-    assert described(begin, announced, announced, KEYRING)["readmitted"] == (root_id,)
+    assert described(begin, announced, announced, SecretComparer(KEYRING))["readmitted"] == (root_id,)
 
 
 async def test_an_intermediate_below_another_root_of_the_same_issuing_ca_counts(node, company):

@@ -19,7 +19,9 @@ from caserver.server.acl.gate import TokenHasher
 from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.imports.consul.records import RECORD_MAX, VALUE_MAX, Records
 from caserver.server.imports.consul.takeover import Takeover
+from caserver.server.keys.bundles import TakeoverKeys
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.node import archive
 from caserver.server.providers.registry import config_formats
 from caserver.server.state.machine.codec import encode_state
@@ -83,7 +85,7 @@ def taken(*added, **changed):
 
 
 def first_state(takeover, keyring=KEYRING, **file):
-    return takeover.state(takeover.configuration(**file), keyring)
+    return takeover.state(takeover.configuration(**file), TakeoverKeys(keyring))
 
 
 def go_time(seconds):
@@ -101,7 +103,7 @@ def test_every_server_computes_the_same_state_without_a_secret_in_it():
     assert one == other
     assert not leaks(one, SECRET, real(KEY)["PrivateKey"], ANY_KEY)
     assert not leaks(b"".join(encode_state(first_state(taken(CONFIG={"Provider": "vault", "Config": VAULT})))), SECRET)
-    assert state.acl.token_of(TokenHasher(KEYRING).hash(state, Secret(SECRET))).accessor_id == "added"
+    assert state.acl.token_of(TokenHasher(TokenKey(KEYRING)).hash(state, Secret(SECRET))).accessor_id == "added"
     assert (state.active_root.id, state.active_root.own, state.acl.mode) == (real(CA_ROOT)["ID"], False, None)
 
 
@@ -138,9 +140,9 @@ def test_no_nonce_repeats_with_another_plaintext():
     values = {value for state in states for value in sealed_values(state).values()}
 
     assert len({value[:20] for value in values}) == len(values) == 5
-    assert TokenHasher(KEYRING).origin(states[0]) != TokenHasher(ring := Keyring([b"1" * 32])).origin(
-        first_state(vault, ring)
-    )
+    assert TokenHasher(TokenKey(KEYRING)).origin(states[0]) != TokenHasher(
+        TokenKey(ring := Keyring([b"1" * 32]))
+    ).origin(first_state(vault, ring))
 
 
 @pytest.mark.parametrize(("given", "hours"), [("1h", 144), ("100h", 200), ("9000h", 18000)])

@@ -15,7 +15,9 @@ from caserver.errors import Corrupt
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.imports.first_release.migration import KEPT, any_export, migrate
 from caserver.server.imports.first_release.replay import replay
+from caserver.server.keys.bundles import OfflineKeys
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.node import archive
 from caserver.server.raft.storage import recovery
 from caserver.server.raft.storage.data_dir import DataDir
@@ -34,18 +36,18 @@ FILES = ("node.json", "raft.log", "snapshot")
 def migrated(node, disk=None, *, keyring=CLUSTER.keyring, acl=DENY):
     disk = disk or CLUSTER.disk(node)
     disk.close()
-    migrate(disk, keyring, node=node, acl=acl)
+    migrate(disk, OfflineKeys(keyring), node=node, acl=acl)
     disk.close()
     return disk
 
 
 def exported(disk):
-    return recovery.export(disk, CAStateMachine(), CLUSTER.keyring)
+    return recovery.export(disk, CAStateMachine(), StorageKeys(CLUSTER.keyring))
 
 
 def start(disk, *, rejoin=False):
     disk.close()
-    DataDir.open(disk, keyring=CLUSTER.keyring, node="n2", names=CLUSTER.names, rejoin=rejoin)
+    DataDir.open(disk, keys=StorageKeys(CLUSTER.keyring), node="n2", names=CLUSTER.names, rejoin=rejoin)
 
 
 def content(disk):
@@ -54,9 +56,9 @@ def content(disk):
 
 @pytest.mark.parametrize(("sample", "node"), [(SINGLE, "n1"), *((CLUSTER, name) for name in CLUSTER.names)], ids=str)
 def test_the_replay_reaches_the_state_that_the_release_exported(sample, node):
-    expected = decode_state(any_export(sample.export(node), sample.keyring, DENY).snapshot.state)
+    expected = decode_state(any_export(sample.export(node), OfflineKeys(sample.keyring), DENY).snapshot.state)
 
-    assert migrate(sample.disk(node), sample.keyring, node=node, acl=DENY) == expected
+    assert migrate(sample.disk(node), OfflineKeys(sample.keyring), node=node, acl=DENY) == expected
 
 
 def migrated_lab(order):
@@ -182,7 +184,7 @@ def test_a_migrated_majority_recovers_without_the_third_server():
     plan = recovery.choose([exported(migrated("n1")), exported(migrated("n2"))], survivor=False)
 
     assert plan.chosen.node == "n2"
-    assert recovery.install(migrated("n1"), plan, keyring=CLUSTER.keyring, node="n1", names=("n1", "n2"))
+    assert recovery.install(migrated("n1"), plan, keys=StorageKeys(CLUSTER.keyring), node="n1", names=("n1", "n2"))
 
 
 class TestCommands:

@@ -14,6 +14,7 @@ from caserver.common.text.fields import REDACTED, Secret
 from caserver.common.text.text_files import decode
 from caserver.errors import InvalidConfig
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
 from caserver.server.state.settings.comparison import not_in_force
 from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, seal
@@ -164,13 +165,13 @@ class TestMeaning:
 class TestSecrets:
     @pytest.mark.parametrize("config", [STORED, WITH_APPROLE, WITH_FILES], ids=["token", "approle", "files"])
     def test_sealed_and_opened_again(self, config: CAConfiguration):
-        sealed = seal(config, KEYRING, b"n" * 12)
+        sealed = seal(config, ConfigurationSeals(KEYRING), b"n" * 12)
 
         assert open_stored(sealed, KEYRING) == config
         assert not leaks(msgspec.json.encode(sealed), TOKEN)
 
     def test_erased_secrets_are_absent(self):
-        sealed = structs.replace(seal(WITH_APPROLE, KEYRING, b"n" * 12), secrets=())
+        sealed = structs.replace(seal(WITH_APPROLE, ConfigurationSeals(KEYRING), b"n" * 12), secrets=())
         found = open_stored(sealed, KEYRING).settings
 
         assert found is not None
@@ -181,7 +182,7 @@ class TestSecrets:
         changed = update({"Address": URL + "/", **PATHS, "LeafCertTTL": "5h", **token}, STORED)
 
         assert changed.settings == STORED.settings
-        assert open_stored(seal(changed, KEYRING, b"n" * 12), KEYRING).settings == STORED.settings
+        assert open_stored(seal(changed, ConfigurationSeals(KEYRING), b"n" * 12), KEYRING).settings == STORED.settings
 
     @pytest.mark.parametrize(
         "other",
@@ -212,7 +213,10 @@ class TestSecrets:
         for params in ({"role_id": "r1", "secret_id": REDACTED}, {"role_id": "r1"}):
             kept = update({**config, "AuthMethod": {"Type": "approle", "Params": params}}, WITH_APPROLE)
             assert kept.settings == WITH_APPROLE.settings
-            assert open_stored(seal(kept, KEYRING, b"n" * 12), KEYRING).settings == WITH_APPROLE.settings
+            assert (
+                open_stored(seal(kept, ConfigurationSeals(KEYRING), b"n" * 12), KEYRING).settings
+                == WITH_APPROLE.settings
+            )
         redacted = {"Type": "approle", "Params": {"role_id": "r1", "secret_id": REDACTED}}
         assert "secret_id is <redacted>" in refusal(
             {**config, "RootPKIPath": "x", "AuthMethod": redacted}, WITH_APPROLE
@@ -374,7 +378,7 @@ class TestRefused:
 def test_not_in_force_names_the_keys_of_a_file() -> None:
     config = {"address": URL, "token": TOKEN, "root_pki_path": "connect-root", "intermediate_pki_path": "inter"}
     file = seeded(config)
-    stored = open_stored(seal(file, KEYRING, bytes(12)), KEYRING)
+    stored = open_stored(seal(file, ConfigurationSeals(KEYRING), bytes(12)), KEYRING)
 
     assert not_in_force(file, stored) == ()
     assert not_in_force(seeded({**config, "token": "s.newer"}), stored) == ("Token",)
@@ -387,7 +391,7 @@ def test_not_in_force_names_the_keys_of_a_file() -> None:
     assert not_in_force(file, update({**PLAIN, "IntermediatePKIPath": "inter"})) == ()
     for local in (HOME, VaultLocal(address="http://127.0.0.1:8200", token=Secret("s.other"))):
         bare = seeded({"root_pki_path": "connect-root", "intermediate_pki_path": "inter"}, local)
-        assert not_in_force(bare, open_stored(seal(bare, KEYRING, bytes(12)), KEYRING)) == ()
+        assert not_in_force(bare, open_stored(seal(bare, ConfigurationSeals(KEYRING), bytes(12)), KEYRING)) == ()
 
 
 def test_new_credentials_are_used_for_former_paths() -> None:

@@ -9,6 +9,7 @@ from structlog.testing import capture_logs
 from caserver.errors import Corrupt
 from caserver.server.internode.membership import Membership
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage import recovery, snapshot_file
 from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
 from caserver.server.raft.storage.journal import JOURNAL_FILE, REMEDY
@@ -36,7 +37,7 @@ def opened(
     **options: bool,
 ) -> Iterator[DataDir]:
     try:
-        yield DataDir.open(disk, keyring=keyring, node=node, names=names, **options)
+        yield DataDir.open(disk, keys=StorageKeys(keyring), node=node, names=names, **options)
     finally:
         disk.close()
 
@@ -106,7 +107,7 @@ class TestOrdinaryStarts:
     def test_an_open_directory_is_locked(self) -> None:
         disk = MemoryDisk()
         with opened(disk), pytest.raises(BlockingIOError):
-            DataDir.open(disk, keyring=KEYRING, node="n1", names=NAMES)
+            DataDir.open(disk, keys=StorageKeys(KEYRING), node="n1", names=NAMES)
 
     def test_a_server_without_a_vote_may_change_its_name_and_its_peers(self) -> None:
         disk = MemoryDisk()
@@ -285,7 +286,7 @@ class TestSingleNode:
 
     def test_join_existing_never_begins_a_cluster(self) -> None:
         with pytest.raises(Corrupt, match="no other servers to rejoin"):
-            DataDir.open(MemoryDisk(), keyring=KEYRING, node="n1", names=("n1",), join_existing=True)
+            DataDir.open(MemoryDisk(), keys=StorageKeys(KEYRING), node="n1", names=("n1",), join_existing=True)
 
     def test_a_learner_without_peers_gets_no_vote(self) -> None:
         disk = MemoryDisk()
@@ -408,7 +409,7 @@ def test_join_existing_makes_a_learner_only_of_an_empty_directory(stored, is_lea
 
 def test_a_restore_for_other_servers_names_the_way_to_begin_again() -> None:
     disk = MemoryDisk()
-    recovery.begin(disk, [b"state"], CLUSTER, keyring=KEYRING, node="n1", names=NAMES)
+    recovery.begin(disk, [b"state"], CLUSTER, keys=StorageKeys(KEYRING), node="n1", names=NAMES)
 
     remedy = "restored for the servers n1, n2, n3.* move their data directories away.*init -restore"
     with pytest.raises(Corrupt, match=remedy), opened(disk, names=("n1", "n4", "n5")):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from caserver.errors import Corrupt
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import Configuration, Removal, control
 from caserver.server.raft.storage import snapshot_file
 from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
@@ -35,7 +36,7 @@ MARKER_KEYS = KEYRING.file_keys(MARKER_FILE)
 
 def loaded(disk: MemoryDisk) -> tuple[Marker, Journal, snapshot_file.Snapshot | None]:
     """Return the state and the log that a server would start with."""
-    directory = DataDir.reopen(disk, KEYRING)
+    directory = DataDir.reopen(disk, StorageKeys(KEYRING))
     journal, snapshot = directory.load(on_fault=unexpected)
     disk.close()
     return directory.marker, journal, snapshot
@@ -84,7 +85,7 @@ def shortened(disk: MemoryDisk, node: str) -> MemoryDisk:
 
 
 def exported(disk: MemoryDisk) -> Export:
-    found = export(disk, Register(), KEYRING)
+    found = export(disk, Register(), StorageKeys(KEYRING))
     disk.close()
     return Export.decode(found.encode(KEYS), KEYS)
 
@@ -96,7 +97,7 @@ def planned(*disks: MemoryDisk, survivor: bool = False) -> Import:
 def installed(plan: Import, disk: MemoryDisk | None = None, *, node: str = "d") -> MemoryDisk:
     disk = disk or MemoryDisk()
     try:
-        install(disk, plan, keyring=KEYRING, node=node, names=NEW)
+        install(disk, plan, keys=StorageKeys(KEYRING), node=node, names=NEW)
     finally:
         disk.close()
     return disk
@@ -128,29 +129,29 @@ class TestExport:
 
     def test_an_empty_log_is_not_exported(self) -> None:
         disk = MemoryDisk()
-        DataDir.open(disk, keyring=KEYRING, node="a", names=OLD).load(on_fault=unexpected)
+        DataDir.open(disk, keys=StorageKeys(KEYRING), node="a", names=OLD).load(on_fault=unexpected)
         disk.close()
 
         with pytest.raises(RecoveryRefused, match="is empty: there is nothing to export"):
-            export(disk, Register(), KEYRING)
+            export(disk, Register(), StorageKeys(KEYRING))
 
     def test_a_directory_that_no_server_may_run_on_is_not_exported(self) -> None:
         disk = member("a")
         disk.replace(JOURNAL_FILE, None)
         with pytest.raises(Corrupt, match=r"raft.log is gone: .* -rejoin"):
-            export(disk, Register(), KEYRING)
+            export(disk, Register(), StorageKeys(KEYRING))
         with pytest.raises(Corrupt, match=r"no node.json here"):
-            export(MemoryDisk(), Register(), KEYRING)
+            export(MemoryDisk(), Register(), StorageKeys(KEYRING))
 
     def test_a_directory_in_use_is_not_exported(self) -> None:
         disk = member("a")
         disk.lock()
         with pytest.raises(BlockingIOError):
-            export(disk, Register(), KEYRING)
+            export(disk, Register(), StorageKeys(KEYRING))
 
     @pytest.mark.parametrize("position", range(0, 900, 37))
     def test_no_edited_file_is_read(self, position: int) -> None:
-        content = bytearray(export(member("a"), Register(), KEYRING).encode(KEYS))
+        content = bytearray(export(member("a"), Register(), StorageKeys(KEYRING)).encode(KEYS))
         content[position % len(content)] ^= 1
         with pytest.raises(Corrupt, match=r"the export cannot be read|export has format|which is not configured"):
             Export.decode(bytes(content), KEYS)
@@ -276,7 +277,7 @@ class TestInstall:
         journal.add(b"\x00later", 5, 9)
         journal.sync()
 
-        assert not install(disk, plan, keyring=KEYRING, node="d", names=NEW)
+        assert not install(disk, plan, keys=StorageKeys(KEYRING), node="d", names=NEW)
         disk.close()
         assert journal.last == (5, 9)
         assert loaded(disk)[0] == marker
@@ -305,9 +306,9 @@ class TestInstall:
     def test_it_may_start_as_a_learner(self) -> None:
         disk = installed(planned(member("a"), member("b")))
         with pytest.raises(Corrupt, match="imported for other servers"):
-            DataDir.open(disk, keyring=KEYRING, node="d", names=OLD)
+            DataDir.open(disk, keys=StorageKeys(KEYRING), node="d", names=OLD)
         disk.close()
-        directory = DataDir.open(disk, keyring=KEYRING, node="d", names=NEW, rejoin=True)
+        directory = DataDir.open(disk, keys=StorageKeys(KEYRING), node="d", names=NEW, rejoin=True)
         journal, _ = directory.load(on_fault=unexpected)
 
         assert (directory.marker.rejoining, directory.initialised) == (True, False)
@@ -341,7 +342,7 @@ class TestInstall:
         disk = member("a")
         disk.lock()
         with pytest.raises(BlockingIOError):
-            install(disk, planned(member("a"), member("b")), keyring=KEYRING, node="a", names=NEW)
+            install(disk, planned(member("a"), member("b")), keys=StorageKeys(KEYRING), node="a", names=NEW)
 
     def test_the_directory_of_another_server_or_cluster_is_refused(self) -> None:
         plan = planned(member("a"), member("b"))
@@ -383,7 +384,7 @@ class TestInstall:
         before = loaded(disk)[0]
         disk._before_change = crash
         try:
-            install(disk, plan, keyring=KEYRING, node="a", names=NEW)
+            install(disk, plan, keys=StorageKeys(KEYRING), node="a", names=NEW)
             finished = True
         except Crash:
             finished = False
@@ -399,7 +400,7 @@ class TestInstall:
 
 def test_a_learner_that_has_never_met_its_cluster_can_begin_with_a_snapshot() -> None:
     disk = MemoryDisk()
-    DataDir.open(disk, keyring=KEYRING, node="a", names=OLD, join_existing=True).load(on_fault=unexpected)
+    DataDir.open(disk, keys=StorageKeys(KEYRING), node="a", names=OLD, join_existing=True).load(on_fault=unexpected)
     disk.close()
 
-    assert is_new(disk, KEYRING)
+    assert is_new(disk, StorageKeys(KEYRING))

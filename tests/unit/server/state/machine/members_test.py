@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.server.audit.changes import ROUTINE, described
+from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.state.machine.members import MEMBERS, Audit
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.machine.rows import require_rows
@@ -141,7 +142,7 @@ def members_in_audit_lines():
     shown = set()
     for name in NAMES:
         without = replace(state, **{name: getattr(EMPTY, name)})
-        lines = [described(command, without, state, KEYRING) for command in commands]
+        lines = [described(command, without, state, SecretComparer(KEYRING)) for command in commands]
         assert not [path for value, path in examples.secrets.items() if value.decode() in repr(lines)]
         if any("changed" in line for line in lines):
             shown.add(name)

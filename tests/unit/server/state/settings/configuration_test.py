@@ -14,9 +14,11 @@ from msgspec.structs import replace
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import Corrupt, InvalidConfig
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.state.settings.configuration import CAConfiguration, Update, same_meaning, seal
 from caserver.server.state.stored.model import HOUR, Effective
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
+from tests.testkit.builders.opened_keys import stored_text
 
 KEYRING = Keyring([b"k" * 32])
 NONCE = b"n" * 12
@@ -119,12 +121,12 @@ class TestSecrets:
         for config in ({"PrivateKey": KEY}, {"private_key": KEY}):
             configuration = update(config).configuration
 
-            assert configuration.private_key == Secret(KEY)
+            assert stored_text(configuration.private_key) == Secret(KEY)
             assert list(configuration.given.values()) == [REDACTED]
             assert "c2VjcmV0" not in repr(configuration)
 
     def test_sealed_and_opened_again(self):
-        sealed = seal(OWN_ROOT, KEYRING, NONCE)
+        sealed = seal(OWN_ROOT, ConfigurationSeals(KEYRING), NONCE)
 
         assert "c2VjcmV0" not in repr(sealed)
         assert [key for key, _ in sealed.secrets] == ["PrivateKey"]
@@ -132,18 +134,18 @@ class TestSecrets:
 
     def test_need_their_key(self):
         with pytest.raises(Corrupt, match="cluster_secret"):
-            open_stored(seal(OWN_ROOT, KEYRING, NONCE), Keyring([b"x" * 32]))
+            open_stored(seal(OWN_ROOT, ConfigurationSeals(KEYRING), NONCE), Keyring([b"x" * 32]))
 
     @pytest.mark.parametrize("extra", [{}, {"PrivateKey": REDACTED}, {"PrivateKey": None}, {"PrivateKey": ""}])
     def test_redacted_or_absent_beside_the_same_certificate_keeps_the_stored_one(self, extra: dict[str, object]):
         changed = update({"RootCert": CERT.replace("\n", "\r\n"), "LeafCertTTL": "5h", **extra}, stored=OWN_ROOT)
 
-        assert changed.configuration.private_key == Secret(KEY)
+        assert stored_text(changed.configuration.private_key) == Secret(KEY)
         assert changed.configuration.given["PrivateKey"] in (REDACTED, "", None)
 
     def test_redacted_alone_keeps_the_stored_one(self):
         assert update({"PrivateKey": REDACTED}, stored=KEY_ALONE).configuration == KEY_ALONE
-        assert update({"private_key": REDACTED}, stored=OWN_ROOT).configuration.private_key == Secret(KEY)
+        assert stored_text(update({"private_key": REDACTED}, stored=OWN_ROOT).configuration.private_key) == Secret(KEY)
 
     @pytest.mark.parametrize(
         "config", [{}, {"PrivateKey": REDACTED}, {"PrivateKey": KEY}, {"PrivateKey": "", "RootCert": ""}]
@@ -151,7 +153,7 @@ class TestSecrets:
     def test_the_operators_root_stays_unless_another_one_is_given(self, config: dict[str, object]):
         changed = update({"LeafCertTTL": "5h", **config}, stored=OWN_ROOT).configuration
 
-        assert (changed.private_key, changed.root_cert) == (Secret(KEY), CERT)
+        assert (stored_text(changed.private_key), changed.root_cert) == (Secret(KEY), CERT)
         assert changed.given == {"LeafCertTTL": "5h", "PrivateKey": REDACTED, "RootCert": CERT}
         assert update({}, stored=KEY_ALONE).configuration == KEY_ALONE
         assert update({"PrivateKey": OTHER_KEY}, stored=OWN_ROOT).configuration.root_cert is None
@@ -478,7 +480,7 @@ class TestConfigFaults:
             configuration = update(config, stored=OWN_ROOT).configuration
         except InvalidConfig:
             return
-        assert open_stored(seal(configuration, KEYRING, NONCE), KEYRING) == configuration
+        assert open_stored(seal(configuration, ConfigurationSeals(KEYRING), NONCE), KEYRING) == configuration
 
 
 class TestBootstrap:
@@ -510,10 +512,10 @@ class TestBootstrap:
             "consul", {"private_key": KEY, "root_cert": CERT, "cluster_id": CLUSTER_ID.upper()}
         )
 
-        assert configuration.private_key == Secret(KEY)
+        assert stored_text(configuration.private_key) == Secret(KEY)
         assert configuration.given["PrivateKey"] == REDACTED
         assert configuration.cluster_id == CLUSTER_ID
-        assert open_stored(seal(configuration, KEYRING, NONCE), KEYRING) == structs.replace(
+        assert open_stored(seal(configuration, ConfigurationSeals(KEYRING), NONCE), KEYRING) == structs.replace(
             configuration, needs_uri=False
         )
 
