@@ -122,7 +122,7 @@ words=(caserver snapshot save ba) CURRENT=4; _caserver
 """
 
 
-@pytest.mark.slow
+@pytest.mark.program
 @pytest.mark.parametrize(("shell", "script"), [("zsh", ZSH), ("fish", FISH)])
 def test_other_shells_complete(tmp_path: Path, shell: str, script: str) -> None:
     if shutil.which(shell) is None:

@@ -18,7 +18,7 @@ int sem_clockwait(void *semaphore, int clock, void *deadline) { exit(7); }
 """
 
 
-@pytest.mark.slow
+@pytest.mark.program
 @pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
 @pytest.mark.parametrize(("condition", "code"), [("threading.Condition()", 7), ("runtime.SYSTEM.condition()", 0)])
 def test_a_timeout_does_not_rely_on_the_timed_locks_of_python(condition, code, tmp_path):

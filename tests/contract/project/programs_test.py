@@ -101,10 +101,10 @@ def test_a_small_run_installs_nothing(machine: Machine, arguments: str) -> None:
         ("slow", "--half=slow EVERYTHING"),
         ("all", "EVERYTHING"),
         ("changed", "--half=quick --whole=tests/sim/ --whole=tests/e2e/page_test.py EVERYTHING"),
-        ("acl", "--half=quick tests/features/acl tests/unit/server/acl"),
-        ("all jwt", "tests/features/jwt"),
+        ("acl", "--programs --half=quick tests/features/acl tests/unit/server/acl"),
+        ("all jwt", "--programs tests/features/jwt"),
         ("unit", "--half=quick --whole=tests/unit/ tests/unit"),
-        ("jwt -k slow", "-k slow --half=quick tests/features/jwt"),
+        ("jwt -k slow", "--programs -k slow --half=quick tests/features/jwt"),
     ],
 )
 def test_the_arguments_select_the_tests(machine: Machine, arguments: str, selection: str) -> None:

@@ -16,6 +16,8 @@ import pytest
 def test_plain(): pass
 @pytest.mark.slow
 def test_slow(): pass
+@pytest.mark.program
+def test_program(): pass
 @pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("case", [pytest.param(0, marks=pytest.mark.slow), 1, 2, 3])
 def test_cases(case): pass
@@ -26,7 +28,9 @@ pytest_addoption = lambda parser: halves.add_options(parser)
 def pytest_configure(config): config.pluginmanager.register(halves.Halves(config))
 """
 QUICK = {"unit:plain", "unit:cases[1]", "unit:cases[2]", "e2e:cases[1]", "e2e:cases[2]"}
-SLOW = {f"{tier}:{name}" for tier in ("unit", "e2e") for name in ("slow", "cases[0]", "cases[3]")} | {"e2e:plain"}
+SLOW = {f"{tier}:{name}" for tier in ("unit", "e2e") for name in ("slow", "program", "cases[0]", "cases[3]")} | {
+    "e2e:plain"
+}
 
 
 @pytest.mark.parametrize(
@@ -34,6 +38,7 @@ SLOW = {f"{tier}:{name}" for tier in ("unit", "e2e") for name in ("slow", "cases
     [
         (["--half=quick"], QUICK),
         (["--half=slow"], SLOW),
+        (["--half=quick", "--programs"], QUICK | {"unit:program", "e2e:program"}),
         (["--half=quick", "--whole=tests/e2e/"], QUICK | {each for each in SLOW if each.startswith("e2e")}),
         (["--half=quick", "-k", "3"], set()),
     ],
@@ -116,7 +121,7 @@ def test_a_deleted_test_selects_nothing():
     assert changed.slow_tests(["tests/e2e/gone_test.py", "README.md"]) == []
 
 
-@pytest.mark.slow
+@pytest.mark.program
 def test_committed_edited_moved_and_new_files_are_changed(tmp_path):
     def git(*words):
         subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@example.com", *words], cwd=tmp_path, check=True)

@@ -83,7 +83,7 @@ def names_of(leaf: IssuedLeaf) -> list[str]:
     return sorted(names.get_values_for_type(x509.DNSName))
 
 
-@pytest.mark.slow
+@pytest.mark.program
 @pytest.mark.parametrize("fetch", [by_curl, by_python])
 async def test_clients_accept_leaves_by_name(vault: VaultLab, tmp_path: Path, fetch: Fetch) -> None:
     if fetch is by_curl and shutil.which("curl") is None:

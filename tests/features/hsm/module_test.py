@@ -22,7 +22,7 @@ from tests.testkit.programs import softhsm
 from tests.testkit.programs.vault import now
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN, operator_root
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.program
 
 NAME = KeyName("pkcs11", "caserver-2a3b4c5d-0011223344556677", made=True)
 

@@ -3,5 +3,5 @@
 import pytest
 
 both_programs = pytest.mark.parametrize(
-    "vault_server", ["openbao", pytest.param("hashicorp", marks=pytest.mark.slow)], indirect=True
+    "vault_server", ["openbao", pytest.param("hashicorp", marks=pytest.mark.program)], indirect=True
 )

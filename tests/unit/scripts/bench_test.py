@@ -115,7 +115,7 @@ class Refusing:
         raise AssertionError("the measurement was accepted")
 
 
-@pytest.mark.slow
+@pytest.mark.program
 def test_a_refused_request_ends_the_benchmark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     program = tmp_path / "wrk"
     program.write_text(f"#!/bin/sh\ncat <<'END'\n{printed(refused=2)}END\n")

@@ -27,7 +27,7 @@ from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.program
 
 WITHIN = 30.0  # seconds
 HTTP2 = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"

@@ -39,8 +39,8 @@ def programs(*kinds: str) -> tuple[str, ...]:
 
 
 def case(*values: str):
-    """A case is slow if it needs a program that does not come with the Python packages."""
-    return pytest.param(*values, marks=[pytest.mark.slow] if {"pkcs11", "hashicorp"} & {*values} else [])
+    """Mark a case that needs a program that does not come with the Python packages."""
+    return pytest.param(*values, marks=[pytest.mark.program] if {"pkcs11", "hashicorp"} & {*values} else [])
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -22,7 +22,7 @@ async def test_a_vault_without_several_issuers_is_refused_by_its_version(vault: 
     assert "1.11 or later" in caught.value.detail
 
 
-@pytest.mark.slow
+@pytest.mark.program
 async def test_equal_paths_are_one_engine_where_namespaces_are_ignored(hashicorp: Server) -> None:
     """The cleanup of an intermediate there would delete the key of the root."""
     path = unique("pki")
