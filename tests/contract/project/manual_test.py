@@ -172,6 +172,17 @@ def test_every_module_that_a_page_names_exists(page: Path) -> None:
     assert [path for path in named if not located(path)] == []
 
 
+def test_every_file_on_the_map_exists() -> None:
+    mapped = [
+        f"{folder.strip('`')}{name}.py"
+        for folder, files in rows("architecture", "Where it is decided")
+        for name in re.findall(r"(?:^|[;:,] | and )`([a-z0-9_/]+)`", files)
+    ]
+
+    assert len(mapped) > 100
+    assert [path for path in mapped if not located(path)] == []
+
+
 @pytest.mark.parametrize("story", ["leaf", "rotation"])
 def test_every_module_of_a_story_names_its_step(story: str) -> None:
     text = PAGES["architecture"].partition(f"## The life of a {story}\n")[2].partition("\n## ")[0]
