@@ -29,7 +29,9 @@ MODULES = {
     "moved": "common.text",
     **_moved("client.", "common.", "files join_string"),
     **_moved("config.", "common.settings.", "document log_settings ownership paths sources"),
-    **_moved("internode.", "server.keys.", "file_keys keyring"),
+    **_moved("internode.", "server.keys.", "file_keys https_ca keyring"),
+    "internode.identity": "server.keys.node_identity",
+    "acl.bootstrap_secret": "server.keys.bootstrap_secret",
     **_moved("state.", "server.state.stored.", "acl commands custody federation jwt_issuer login model results value"),
     **_moved("state.", "server.state.machine.", "acl_apply apply codec collector device_keys federation_apply"),
     **_moved("state.", "server.state.machine.", "given_roots grants_apply jwt_apply ledger removals request_ids"),
@@ -44,34 +46,35 @@ MODULES = {
 }
 
 _LEVELS = "server.state.stored.level_numbers."
+_SEALED = "server.state.stored.sealed."
 
 # Former path -> former name in that module -> present path and name.
 NAMES = {
-    "authority.access.acl_writes": _moved("", "server.authority.writes.", "ROUNDS"),
-    "state.restore_apply": _moved("", "server.state.machine.restore_rules.", "CLEANUP_AFTER"),
-    "state.trust_apply": {
-        **_moved("", "server.state.machine.pending_key.", "pending_after"),
-        **_moved("", "server.state.machine.theft.", "distrusted"),
-    },
-    "pki.leaf_der": {"Issuer": "pki.leaf_der.LeafSigner"},
-    "pki.proof": {"Endpoint": "pki.proof.Credentials"},
-    "kubernetes.settings": {"Endpoint": "host.signer.settings.APIServer"},
-    "kubernetes.part": {"Means": "host.signer.part.Dependencies"},
+    "acl.gate": _moved("", _SEALED, "HMAC_KEY_PURPOSE"),
     "api.serving.routing": {"Endpoint": "server.api.serving.routing.PathRoutes"},
+    "authority.access.acl_writes": _moved("", "server.authority.writes.", "ROUNDS"),
+    "authority.ca_keys": _moved("", _SEALED, "root_key_purpose"),
     "authority.federation.offers": {
         "Taken": "server.authority.federation.offers.FetchResult",
         "taken": "server.authority.federation.offers.read_offer",
     },
-    "providers.vault.endpoint": {"Endpoint": "server.providers.vault.endpoint.VaultServer"},
-    "providers.vault.pki_engine": {"Issuer": "server.providers.vault.pki_engine.VaultIssuer"},
-    "client.model.answer": {"Shown": "client.model.answer.RootsAnswer", "read_shown": "client.model.answer.read_roots"},
-    "workload.bundle_endpoint": {"Endpoint": "host.workload.bundle_endpoint.BundleListener"},
+    "authority.initialization": _moved("", "server.keys.token_key.", "HMAC_KEY_BYTES"),
     "authority.rotation.former_roots": _moved("", "server.authority.rotation.cross_signers.", "leaving"),
+    "authority.upkeep.resealing": _moved("", "server.state.machine.sealing.", "purpose_of"),
     "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER"),
     "client.join_string": _moved("", "client.join_file.", "read_join"),
+    "client.model.answer": {"Shown": "client.model.answer.RootsAnswer", "read_shown": "client.model.answer.read_roots"},
     "internode.releases": _moved("", _LEVELS, "FIRST_LEVEL HIGHEST_LEVEL"),
+    "kubernetes.part": {"Means": "host.signer.part.Dependencies"},
+    "kubernetes.settings": {"Endpoint": "host.signer.settings.APIServer"},
+    "node.snapshots": _moved("", "server.keys.sealed_values.", "SEAL_PURPOSE"),
     "pki.certificates": _moved("", "pki.serials.", "SERIAL_BYTES serial_from"),
+    "pki.leaf_der": {"Issuer": "pki.leaf_der.LeafSigner"},
+    "pki.proof": {"Endpoint": "pki.proof.Credentials"},
+    "providers.vault.endpoint": {"Endpoint": "server.providers.vault.endpoint.VaultServer"},
+    "providers.vault.pki_engine": {"Issuer": "server.providers.vault.pki_engine.VaultIssuer"},
     "state.commands": _moved("", "server.state.stored.results.", "Applied Reason Refused Result"),
+    "state.configuration": _moved("", _SEALED, "secret_purpose"),
     "state.federation": _moved("", _LEVELS, "FEDERATION_LEVEL"),
     "state.grants": _moved("", "server.state.machine.claims.", "NO_GRANTS"),
     "state.hosts": {
@@ -82,6 +85,13 @@ NAMES = {
     "state.ledger": _moved("", _LEVELS, "HOLDERS_LEVEL"),
     "state.lifecycle": _moved("", "server.state.machine.expiry.", "unexpired"),
     "state.pods": _moved("", "common.pod_times.", "LIFETIME_MIN renewal_time"),
+    "state.restore_apply": _moved("", "server.state.machine.restore_rules.", "CLEANUP_AFTER"),
+    "state.sealing": _moved("", _SEALED, "PENDING_KEY_PURPOSE"),
+    "state.trust_apply": {
+        **_moved("", "server.state.machine.pending_key.", "pending_after"),
+        **_moved("", "server.state.machine.theft.", "distrusted"),
+    },
+    "workload.bundle_endpoint": {"Endpoint": "host.workload.bundle_endpoint.BundleListener"},
 }
 
 
