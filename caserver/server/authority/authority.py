@@ -472,7 +472,7 @@ class Authority:
         await self._reach.transfer_leadership_if_key_fails()
         self._log_write(write.caller)
         if isinstance(request, ChangeConfiguration) and self._initial is not None and not self.is_initialized:
-            request = await self._initialization.from_request(request, self._initial, admit=write.admit)
+            request = await self._initialization.from_request(write, request, self._initial)
             self._retry_now.set()
         return await self._rotation.change(write, request)
 

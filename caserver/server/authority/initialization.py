@@ -6,7 +6,7 @@ work before it is stored: the provider is asked first. Until then the files can 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 
 import structlog
 from msgspec import UNSET, structs
@@ -21,6 +21,7 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.intent import check_index
 from caserver.server.authority.rotation.plan import require_own_path
 from caserver.server.authority.upgrade import raise_level
+from caserver.server.authority.writes import Attempt, Submit, Write
 from caserver.server.operations.ca import ChangeConfiguration
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.log import Log, submit
@@ -56,23 +57,26 @@ class Initialization:
     async def from_file(self, configuration: CAConfiguration) -> None:
         """Initialize the cluster with the configuration of this server's file, unless that is done."""
         if not self.is_done:
-            await self._initialize(configuration, configuration.cluster_id)
+            await self._initialize(partial(submit, self._log), configuration, configuration.cluster_id)
 
     async def from_request(
-        self, request: ChangeConfiguration, file: CAConfiguration, *, admit: Callable[[], None]
+        self, write: Write, request: ChangeConfiguration, file: CAConfiguration
     ) -> ChangeConfiguration:
         """Initialize the cluster with the configuration of a request, unless that is done.
 
         Return the request for the change that follows, which creates the root. Secrets that the request redacts
-        come from ``file``. ``admit`` checks the caller's permission.
+        come from ``file``.
         """
         if self.is_done:
             return request
-        await self._log.barrier()
-        state = self._log.state
+        return await write.each_time(partial(self._decide, request, file))
+
+    async def _decide(
+        self, request: ChangeConfiguration, file: CAConfiguration, attempt: Attempt
+    ) -> ChangeConfiguration:
+        state = attempt.state
         if state.cluster_id is not None:
             return request
-        admit()
         update = parse_update(
             request.body.reveal(),
             self._keys.providers,
@@ -81,11 +85,13 @@ class Initialization:
             in_force=False,
         )
         check_index(state, request.cas, update.modify_index)
-        if await self._initialize(update.configuration, update.configuration.cluster_id or file.cluster_id):
+        if await self._initialize(
+            attempt.submit, update.configuration, update.configuration.cluster_id or file.cluster_id
+        ):
             return structs.replace(request, cas=None)  # the index is checked, and has changed now
         return request
 
-    async def _initialize(self, configuration: CAConfiguration, cluster_id: str | None) -> bool:
+    async def _initialize(self, propose: Submit, configuration: CAConfiguration, cluster_id: str | None) -> bool:
         """Return whether this configuration was stored; another one may have been first."""
         await raise_level(self._log, self._clock, common_level(self._log.leadership))
         require_level_for(self._log.state, self._log.leadership, configuration)
@@ -109,7 +115,7 @@ class Initialization:
         if chosen:
             command = InitializeWithDomain(**structs.asdict(command), trust_domain=chosen)
         try:
-            result = await submit(self._log, command)
+            result = await propose(command)
         except CommitUnknown:
             await self._log.barrier()
             if not self.is_done:

@@ -19,8 +19,8 @@ MAY_COMMIT = {
     # Leaves. The log fences each of them, and issuance checks the caller itself.
     "authority/leaves/issuance.py": {"Issuance._record"},
     "authority/leaves/serials.py": {"SerialRecorder._record"},
-    # The start of a term. A request may initialize the cluster, too; no token can exist before that.
-    "authority/initialization.py": {"Initialization._initialize"},
+    # The start of a term.
+    "authority/initialization.py": {"Initialization.from_file"},
     "authority/upgrade.py": {"raise_level"},
     "authority/access/tokens.py": {"Tokens.initialize"},
     "authority/federation/sequence.py": {"raise_sequence"},

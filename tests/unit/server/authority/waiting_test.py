@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import json
 
 import pytest
 from msgspec.structs import replace
@@ -16,17 +17,18 @@ from caserver.server.acl.permissions import MANAGEMENT_RULES, Caller
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.initialization import Initialization
+from caserver.server.authority.writes import Write
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.keys.token_key import TokenKey
 from caserver.server.operations import ca
 from caserver.server.operations.cluster import CommitRestore
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.state.stored.acl import MANAGEMENT_ID, ACLMode
-from caserver.server.state.stored.commands import ACLInitialize, BeginChange, DeleteToken, SetToken
+from caserver.server.state.stored.commands import ACLInitialize, BeginChange, DeleteToken, RaiseLevel, SetToken
 from caserver.server.state.stored.model import Stolen
 from tests.testkit.builders.acl_states import MANAGEMENT, token
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
-from tests.testkit.rigs.nodes import KEYRING, active, initial_configuration, leading_node
+from tests.testkit.rigs.nodes import KEYRING, active, initial_configuration, leading_node, operator_root
 
 CALLER = Caller(Secret("0c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"))
 MAY_DO_ALL = replace(MANAGEMENT, grants=parse_rules(MANAGEMENT_RULES))
@@ -86,22 +88,42 @@ class SlowQuorum(FakeLog):
         await super().barrier(**options)
 
 
-async def test_a_waiting_request_does_not_initialize_the_ca_after_it_lost_its_permission():
-    """No token exists yet, but a reload of the settings may turn ACLs on."""
-    log, clock, entropy, allowed = SlowQuorum(), ManualClock(), SeededEntropy(1), True
-    keys = CAKeys({"consul": BuiltinFactory(clock, entropy, InlineWorkers())}, LeaderKeys(KEYRING))
-    initialization = Initialization(log, keys=keys, clock=clock, entropy=entropy)
-    request = ca.ChangeConfiguration(body=Secret('{"Provider": "consul", "Config": {}}'))
+class SlowWorkers(InlineWorkers):
+    """The provider inspects the operator's root in a worker."""
 
-    def admit():
-        if not allowed:
+    def __init__(self):
+        self.asked, self.confirmed = asyncio.Event(), asyncio.Event()
+
+    async def run(self, *arguments, **options):
+        self.asked.set()
+        await self.confirmed.wait()
+        return await super().run(*arguments, **options)
+
+
+class LosingWrite(Write):
+    is_allowed = True
+
+    def admit(self):
+        if not self.is_allowed:
             raise PermissionDenied(DENIED)
 
-    waiting = asyncio.ensure_future(initialization.from_request(request, initial_configuration(), admit=admit))
-    await log.asked.wait()
-    allowed = False
-    log.confirmed.set()
+
+@pytest.mark.parametrize("wait", ["barrier", "provider"])
+async def test_a_waiting_request_does_not_initialize_the_ca_after_it_lost_its_permission(wait):
+    """No token exists yet, but a reload of the settings may turn ACLs on."""
+    log, workers, clock, entropy = SlowQuorum(), SlowWorkers(), ManualClock(), SeededEntropy(1)
+    slow, quick = (log, workers) if wait == "barrier" else (workers, log)
+    quick.confirmed.set()
+    keys = CAKeys({"consul": BuiltinFactory(clock, entropy, workers)}, LeaderKeys(KEYRING))
+    initialization = Initialization(log, keys=keys, clock=clock, entropy=entropy)
+    request = ca.ChangeConfiguration(body=Secret(json.dumps({"Provider": "consul", "Config": operator_root("ec-256")})))
+    write = LosingWrite(Caller(None, "n1", "r1"), request, log=log, gate=None, clock=clock)
+
+    waiting = asyncio.ensure_future(initialization.from_request(write, request, initial_configuration()))
+    await slow.asked.wait()
+    write.is_allowed = False
+    slow.confirmed.set()
 
     with pytest.raises(PermissionDenied):
         await waiting
-    assert log.entries == ()
+    assert [type(command) for command, _ in log.entries] == ([] if wait == "barrier" else [RaiseLevel])
