@@ -66,6 +66,7 @@ TESTS = {
     "caserver/docs/runbooks/* deploy/monitoring/*": "fault/drill* contract/project/monitoring*",
     "deploy/examples/*": "e2e/examples* e2e/python_examples*",
     "deploy/* configs/* scripts/*": "contract/project",
+    "tests/conftest.py": "*",
     "scripts/bench*": "e2e/bench* unit/scripts",
     "scripts/package* pyproject.toml *.lock": "e2e/packages* contract/project",
 }
@@ -113,7 +114,9 @@ def slow_tests(files: Iterable[str]) -> list[str]:
                 found.update((ROOT / "tests" / tier / below).parent.glob("*_test.py"))
         elif top == "tests":
             helpers.add(ROOT / file)
-    tests = (each for each in found | _with_importers(helpers) if each.is_dir() or each.name.endswith("_test.py"))
+    tests = (
+        each for each in found | _with_importers(helpers) if each.match("*_test.py") or any(each.rglob("*_test.py"))
+    )
     return sorted(f"{each.relative_to(ROOT)}{'/' * each.is_dir()}" for each in tests if each.exists())
 
 

@@ -121,6 +121,11 @@ def test_an_unknown_name_is_refused(machine: Machine) -> None:
         machine.test("jtw")
 
 
+def test_changed_takes_no_further_selection(machine: Machine) -> None:
+    with pytest.raises(AssertionError, match="leave out tests/features/jwt"):
+        machine.test("changed", "jwt")
+
+
 def test_another_user_gets_the_commands(machine: Machine) -> None:
     advice, calls = machine.test("all", USER_ID="1000")
 

@@ -93,7 +93,7 @@ def test_every_file_of_the_slow_tiers_runs_for_some_change():
 
 
 def test_no_row_is_stale():
-    present = [*files("caserver", "configs", "deploy", "scripts"), *(each.name for each in ROOT.iterdir())]
+    present = [*files("caserver", "configs", "deploy", "scripts", "tests"), *(each.name for each in ROOT.iterdir())]
     sources = [pattern for row in (*changed.TESTS, *changed.TRIALS) for pattern in row.split()]
     tests = {pattern for row in changed.TESTS.values() for pattern in row.split()}
 
@@ -107,6 +107,7 @@ def test_no_row_is_stale():
         ("caserver/server/raft/engine.py", "tests/sim/simulator_test.py", "tests/e2e/page_test.py"),
         ("caserver/host/signer/watch.py", "tests/sim/mesh/pods/", "tests/sim/simulator_test.py"),
         ("caserver/pki/paths.py", "tests/contract/pki/verifiers_test.py", "tests/cluster/acl_test.py"),
+        ("tests/conftest.py", "tests/e2e/", "tests/levels/"),
         ("tests/e2e/page_test.py", "tests/e2e/page_test.py", "tests/e2e/story_test.py"),
         ("tests/testkit/trials/drill_site.py", "tests/fault/drill_test.py", "tests/e2e/page_test.py"),
     ],
