@@ -54,9 +54,8 @@ _PROXY_REMEDIES = {  # by the status of an error page in HTML, which no server s
     502: _UNANSWERED,
     504: _UNANSWERED,
 }
-_TLSFiles = tuple[
-    str | None, Secret | None, tuple[str, ...]
-]  # contents: certificate and key of the client, and the CAs
+# The contents of the client's certificate, its key, and the CAs.
+_TLSFiles = tuple[str | None, Secret | None, tuple[str, ...]]
 
 
 class ClientError(Exception):

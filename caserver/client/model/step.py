@@ -242,9 +242,8 @@ def _with_evident_grants(memory: Memory, answer: RootsAnswer, now: Now) -> Memor
 
 
 def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
-    window = (
-        memory.last_answer.window if memory.last_answer and memory.grants is not None else 0.0
-    )  # no wait after a start
+    # After a start, no wait is needed.
+    window = memory.last_answer.window if memory.last_answer and memory.grants is not None else 0.0
     services = {
         name: leaves.granted(each, event.revisions.get(name), window, now) for name, each in memory.services.items()
     }

@@ -81,7 +81,8 @@ class Restoration:
 
     async def _restore(self, write: Write, request: CommitRestore) -> RestoreProgress:
         def repeated(state: CAState, record: RequestRecord) -> RestoreProgress:
-            _log_restored(write.caller, record.index, before=state, after=state)  # the first attempt may not have
+            # The first attempt may have ended before it logged the restore.
+            _log_restored(write.caller, record.index, before=state, after=state)
             return _done(state, record)
 
         return await write.once(partial(self._commit, write, request), repeated=repeated, turn=self._tasks)

@@ -5,9 +5,9 @@ Only an ``Attempt`` can, and a handler gets an ``Attempt`` only after these step
 
 1. **Wait for the turn**, if the write must not overlap with others.
 2. **Pass a barrier.** Otherwise a deposed or lagging leader would decide from a stale state. It would refuse a valid
-   request, report that there is nothing to do, or accept a deleted token.
+   request, report that there is nothing to do, or accept a deleted token. For a login, the leader's lease suffices.
 3. **Look up the request ID.** Otherwise a retry after a lost answer would act twice, or undo a later change. This comes before
-   step 4, because the first attempt may have removed the caller's token, as a restore does.
+   step 4, because the first attempt may remove the caller's token while the retry waits, as a restore does.
 4. **Check the permission again.** Otherwise a thief could queue requests that outlast the deletion of the stolen token.
 
 The handler then decides a command and its answer. It may wait again, for a provider or a download. So the ``Attempt`` checks

@@ -62,9 +62,8 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     holder: str | msgspec.UnsetType = msgspec.UNSET  # the client's name in the ledger; level 4
 
 
-@operation(
-    SERVICE_WRITE, DROP_AFTER, writes=Writes.LEDGER, signs=Signs.LEAVES
-)  # checked again for the service of each CSR
+# The permission is checked again for the service of each CSR.
+@operation(SERVICE_WRITE, DROP_AFTER, writes=Writes.LEDGER, signs=Signs.LEAVES)
 class SignLeaves(Request[LeavesSigned], frozen=True):
     """Sign the CSRs (PEM) of one client; each can fail on its own."""
 

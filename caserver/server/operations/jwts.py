@@ -21,9 +21,8 @@ class JWTSigned(Answer, frozen=True):
     expires_at: int
 
 
-@operation(
-    SERVICE_WRITE, DROP_AFTER, writes=Writes.NOTHING, level=JWT_LEVEL, signs=Signs.TOKEN
-)  # checked again for the service
+# The permission is checked again for the service.
+@operation(SERVICE_WRITE, DROP_AFTER, writes=Writes.NOTHING, level=JWT_LEVEL, signs=Signs.TOKEN)
 class SignJWT(Request[JWTSigned], frozen=True):
     """Sign a JWT-SVID."""
 

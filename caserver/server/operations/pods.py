@@ -20,9 +20,8 @@ class PodKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     proof: bytes = b""
 
 
-@operation(
-    SERVICE_WRITE, DROP_AFTER, writes=Writes.LEDGER, level=PODS_LEVEL, signs=Signs.LEAVES
-)  # checked again for each service
+# The permission is checked again for each service.
+@operation(SERVICE_WRITE, DROP_AFTER, writes=Writes.LEDGER, level=PODS_LEVEL, signs=Signs.LEAVES)
 class SignForPods(Request[LeavesSigned], frozen=True):
     """Sign the keys of pods; each can fail on its own."""
 

@@ -125,7 +125,7 @@ def set_csr(state: CAState, command: SetCSR) -> Step:
 
 
 def after_theft(state: CAState, theft: Theft) -> CAState:
-    """Apply the rule of each member for a compromised root key, so that the thief's copy of the disk becomes useless."""
+    """Apply the rule of each member for a compromised root key. The rules erase keys that the thief may have, too."""
     for member in MEMBERS.values():
         state = member.theft(state, theft)
     return state

@@ -37,9 +37,8 @@ def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int
     # Pods renew at their own times.
     replaced = [each for each in receipts if each.not_after > now and not isinstance(each, PodReceipt)]
     known = _of_holders(_held_leaves(state, replaced)) + _of_caches(replaced, servers)
-    seen = sum(
-        not (each.holder and each.cache) for each in receipts
-    )  # a cached leaf also has a receipt without a holder
+    # A cached leaf also has a receipt without a holder, and counts only by that one.
+    seen = sum(not (each.holder and each.cache) for each in receipts)
     return _with_unknown(state, known, with_receipts=max(seen, tallied), servers=servers)
 
 
