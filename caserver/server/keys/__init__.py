@@ -9,7 +9,8 @@
 
 **Who gets what.** The daemon and some commands build a ``Keyring``, only to wrap it in narrow objects. Every other room
 gets these objects. They ask the keyring at each use, so a reload that changes the secret (``Keyring.adopt``) reaches them all.
-Only a ``FileKeys`` and a ``NodeIdentity`` are fixed; ``daemon/secret_change.py`` makes their holders ask for new ones.
+A ``FileKeys`` and a ``NodeIdentity`` are fixed; ``daemon/secret_change.py`` makes their holders ask for new ones. So is a single
+``AuditKey``, which the audit trail fetches for each write.
 
 Read the files in this order:
 
@@ -38,7 +39,8 @@ File                  Object                  Holder                What the hol
 ====================  ======================  ====================  ==================================================
 
 **What leaves as text.** Three secrets do, because they are sent or shown: the tokens of a provider, the bootstrap secret, and
-the key of one HTTPS certificate. An operator's key arrives as text, in a request, a settings file or a snapshot of Consul.
+the key of one HTTPS certificate. Raft gets the MAC keys of its own files as bytes.
+An operator's key arrives as text, in a request, a settings file or a snapshot of Consul.
 
 ``tests/unit/server/keys/wall_test.py`` enforces these rules, and lists each exception with its reason. The wall stops mistakes.
 It does not stop injected code, which can read all memory of the process.

@@ -122,21 +122,21 @@ class KeySetting(_Hidden):
     """The text that an operator has written for ``PrivateKey``: nothing, the word for a redacted key, or a file with a key."""
 
     def __init__(self, given: Secret | None) -> None:
-        self._text = "" if given is None else given.reveal()
-        self.is_redacted = self._text.strip() == REDACTED
+        self._text = Secret("") if given is None else given
+        self.is_redacted = self._text.reveal().strip() == REDACTED
 
     def key(self) -> OperatorKey | None:
         """Return the key without the rest of its file, which older servers cannot read; None if no key was given."""
-        if not self._text or self.is_redacted:
+        if not self._text.reveal() or self.is_redacted:
             return None
         with suppress(ValueError):  # ``OperatorKey.load`` explains the fault
-            return OperatorKey(Secret(pem.private_key(self._text)))
-        return OperatorKey(Secret(self._text))
+            return OperatorKey(Secret(pem.private_key(self._text.reveal())))
+        return OperatorKey(self._text)
 
     def has_certificate(self) -> bool:
         """Return whether the file has a certificate, too."""
-        return pem.has_certificate(self._text)
+        return pem.has_certificate(self._text.reveal())
 
     def includes(self, certificates: str) -> bool:
         """Return whether the file has these certificates."""
-        return pem.meaning(certificates) in pem.meaning(self._text)
+        return pem.meaning(certificates) in pem.meaning(self._text.reveal())

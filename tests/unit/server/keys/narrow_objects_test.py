@@ -4,6 +4,7 @@ import copy
 import pickle
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from msgspec.structs import replace
 
@@ -139,3 +140,25 @@ def test_no_object_is_a_keyring_or_offers_one(kind):
         assert not isinstance(each, Keyring)
         assert not hasattr(each, "open")
         found += [member for name, member in vars(each).items() if not name.startswith("_")]
+
+
+def test_an_operator_key_with_wrong_rsa_numbers_is_refused():
+    good = private_key("rsa-2048").private_numbers()
+    wrong = rsa.RSAPrivateNumbers(good.p, good.q, good.d + 2, good.dmp1, good.dmq1, good.iqmp, good.public_numbers)
+
+    with pytest.raises(InvalidConfig):
+        OperatorKey(pkcs8_pem(wrong.private_key(unsafe_skip_rsa_key_validation=True))).load()
+
+
+def test_the_attributes_of_a_setting_do_not_show_its_key():
+    assert "PRIVATE KEY" not in repr(vars(KeySetting(pkcs8_pem(private_key("ec-256")))))
+
+
+def test_raft_gets_another_identity_after_a_change_of_the_secret():
+    keyring = Keyring([b"o" * 32])
+    keys = RaftKeys(keyring)
+    before = keys.identity("n1")
+
+    keyring.adopt(Keyring([b"n" * 32]))
+
+    assert keys.identity("n1")._chain_pem != before._chain_pem

@@ -75,16 +75,36 @@ RAW_KEY_USERS = {
     "server.providers.vault.cross_signing:make_template": "a throw-away key for a certificate that Vault signs again",
     "server.providers.vault.tls_files:read_certificates": "the key with which this server logs in to Vault",
 }
+# Functions of keys/ that have the plaintext of a sealed value or of an operator's key, with what they return.
+PLAINTEXT_USERS = {
+    "server.keys.bootstrap_secret:BootstrapSecret.is_shown": "whether a caller's token is the bootstrap secret",
+    "server.keys.bundles:TakeoverKeys.with_derived_nonces": "a state with sealed values",
+    "server.keys.private_keys:KeySetting.__init__": "nothing",
+    "server.keys.private_keys:KeySetting.has_certificate": "yes or no",
+    "server.keys.private_keys:KeySetting.includes": "yes or no",
+    "server.keys.private_keys:KeySetting.key": "an OperatorKey",
+    "server.keys.private_keys:OperatorKey._meaning": "the text, only for the comparison of two keys",
+    "server.keys.private_keys:OperatorKey.sealed": "a sealed value",
+    "server.keys.private_keys:OperatorKey.unsealed": "an OperatorKey",
+    "server.keys.private_keys:SignOnlyKey.unsealed": "a SignOnlyKey",
+    "server.keys.sealed_values:Resealer.reseal": "a sealed value",
+    "server.keys.sealed_values:SecretComparer.is_same": "yes or no",
+    "server.keys.sealed_values:SnapshotKeys.is_seal_of": "yes or no",
+    "server.keys.sealed_values:Verifier.verify": "nothing",
+    "server.keys.seals:ConfigurationSeals.open_provider_secrets": "the tokens of a provider as text; its purpose opens no key",
+    "server.keys.token_key:TokenKey.mac": "a MAC",
+}
 
 EXPORTING = {"private_bytes", "private_bytes_raw", "private_numbers", "serialize_key_and_certificates"}
 EXPORTING |= {place.partition(":")[2] for place, reason in EXPORTERS.items() if reason.startswith("a helper")}
 PARSING = {"load_private_key", "load_pem_private_key", "load_der_private_key", "load_key_and_certificates", "read_key"}
 PARSING |= {"generate_private_key", "derive_private_key"}
 SECRET_NAMES = {"cluster_secrets", "SECRET_FILE", "places.SECRET", "own_secret"}
+SECRET_NAMES |= {"'CASERVER_CLUSTER_SECRET'", "'CASERVER_CLUSTER_SECRET_FILE'"}
 CIPHERS = ("cryptography.fernet", "cryptography.hazmat.primitives.ciphers", "cryptography.hazmat.primitives.kdf")
 # A new member of ``Keyring`` is closed to the outside until it is named here.
 CLOSED_MEMBERS = {name for name in vars(Keyring) if not name.startswith("_")} - {"adopt", "key_ids"}
-ALSO_ORDINARY_WORDS = {"open", "seal"}  # the methods of ``Keyring`` are known by their argument ``purpose``
+ALSO_ORDINARY_WORDS = {"open", "seal", "sealed"}  # the methods of ``Keyring`` are known by their argument ``purpose``
 HIDING_PLACES = {"_keyring", "_all", "_key", "_text", "_meaning", "_opened", "_key_pem", "__self__"}
 
 
@@ -112,7 +132,10 @@ class Source:
 
 
 def _uses(node: ast.AST, place: str) -> Iterator[tuple[str, str]]:
-    """Yield each name and attribute with the function around it. An attribute also counts as ``owner.attribute``."""
+    """Yield each name, attribute and quoted text with the function around it.
+
+    An attribute also counts as ``owner.attribute``, a call as ``name()``, and a returned attribute as ``return name``.
+    """
     if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
         place = f"{place}.{node.name}".lstrip(".")
     elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
@@ -120,6 +143,12 @@ def _uses(node: ast.AST, place: str) -> Iterator[tuple[str, str]]:
     elif isinstance(node, ast.Attribute):
         yield place, node.attr
         yield place, ".".join(dotted(node).split(".")[-2:]).lstrip("_")
+    elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield place, repr(node.value)
+    elif isinstance(node, ast.Call):
+        yield place, f"{getattr(node.func, 'attr', None) or getattr(node.func, 'id', '')}()"
+    elif isinstance(node, ast.Return) and isinstance(node.value, ast.Attribute):
+        yield place, f"return {node.value.attr}"
     for child in ast.iter_child_nodes(node):
         yield from _uses(child, place)
 
@@ -165,7 +194,7 @@ def keyring_users(sources: Sources) -> set[str]:
     return {
         each.name
         for each in outside(sources)
-        if any(map(gives_keyring, each.imports)) or each.places_that_use({"self._keyring"})
+        if any(map(gives_keyring, each.imports)) or each.places_that_use({"self._keyring", "self.keyring"})
     }
 
 
@@ -182,8 +211,17 @@ def exporters(sources: Sources) -> set[str]:
 
 
 def raw_key_users(sources: Sources) -> set[str]:
-    names = PARSING | {"entropy.private_key", "pem.private_key"}
-    return {place for each in outside(sources) if within(each.name, "server") for place in each.places_that_use(names)}
+    names, found = PARSING | {"entropy.private_key", "pem.private_key", "private_key()"}, set()
+    for each in (each for each in outside(sources) if within(each.name, "server")):
+        found |= each.places_that_use(names)
+        found |= each.places_that_use({"'PrivateKey'"}) & each.places_that_use({"reveal"})
+    return found
+
+
+def plaintext_users(sources: Sources) -> set[str]:
+    """A new method of a narrow object must not hand out what the wall protects."""
+    names = {"keyring.open", "reveal", *(f"return {each}" for each in HIDING_PLACES)}
+    return {place for each in sources.values() if within(each.name, KEYS) for place in each.places_that_use(names)}
 
 
 def openers(sources: Sources) -> set[str]:
@@ -197,6 +235,7 @@ RULES: dict[Callable[[Sources], set[str]], Mapping[str, str]] = {
     secret_readers: SECRET_READERS,
     exporters: EXPORTERS,
     raw_key_users: RAW_KEY_USERS,
+    plaintext_users: PLAINTEXT_USERS,
     openers: {},  # only keys/ opens a sealed value, without exception
 }
 
@@ -233,6 +272,11 @@ def test_the_wall_has_only_the_listed_openings(rule) -> None:
         (openers, "from cryptography.hazmat.primitives.ciphers.aead import AESGCM"),
         (openers, "configuration.private_key._text.reveal()"),
         (openers, "key.signer.sign.__self__"),
+        (openers, "key.sealed(anything, purpose='x', nonce=nonce)"),
+        (keyring_users, "class Room:\n    def ring(self):\n        return self.keyring"),
+        (secret_readers, "environ['CASERVER_CLUSTER_SECRET_FILE']"),
+        (raw_key_users, "reader.fields.secret('PrivateKey').reveal()"),
+        (raw_key_users, "SystemEntropy().private_key('ec', 256)"),
         (exporters, "key.private_bytes(encoding, form, encryption)"),
         (exporters, "key.private_numbers().d"),
         (exporters, "keys.sec1_pem(key)"),
@@ -259,6 +303,15 @@ def test_a_further_export_within_keys_is_found() -> None:
     planted = Source(f"{KEYS}.planted", "def text(key):\n    return pkcs8_pem(key)")
 
     assert faults(exporters, {**package(), planted.name: planted}) == [f"not allowed: {KEYS}.planted:text"]
+
+
+@pytest.mark.parametrize(
+    "returned", ["self._text.reveal()", "self._keyring.open(value, purpose=purpose)", "self._keyring"]
+)
+def test_a_further_accessor_within_keys_is_found(returned: str) -> None:
+    planted = Source(f"{KEYS}.planted", f"def get(self):\n    return {returned}")
+
+    assert faults(plaintext_users, {**package(), planted.name: planted}) == [f"not allowed: {KEYS}.planted:get"]
 
 
 @pytest.mark.parametrize("rule", [rule for rule, rows in RULES.items() if rows])
