@@ -280,3 +280,14 @@ async def test_no_rotation_is_due_without_keys_or_without_settings(net, us):
     assert rotation_at(issuer, now) == issuer.rotated_at + issuer.settings.rotation_period
     assert rotation_at(replace(issuer, keys=()), now) is None  # after a theft, until the leader has made new keys
     assert rotation_at(replace(issuer, settings=None), now) is None
+
+
+async def test_a_repeated_rotation_changes_no_key(net, us):
+    headers = {"X-Consul-Token": MASTER, "Idempotency-Key": "k"}
+    await net.clock.advance(1)
+    read(await us.world.fetch("PUT", f"{JWT}-issuer/rotate?force", headers))
+    rotated = us.state.jwt
+
+    read(await us.world.fetch("PUT", f"{JWT}-issuer/rotate?force", headers))
+
+    assert us.state.jwt == rotated

@@ -278,3 +278,17 @@ def test_a_start_under_a_clock_ahead_loses_no_leaf():
     client.host = 0
 
     assert client.take(None).leaf == before
+
+
+def test_a_clock_that_is_ahead_does_not_end_the_trust_in_a_lost_root():
+    """By the clock of the servers, the leaf below the lost root is still valid."""
+    client = Client(roots=(NEW,), host=100 * HOUR)
+    restored = (Root("", OLD, (), describe(OLD).signing_key_id, True),)
+
+    for _ in range(200):
+        client.elapsed += 30
+        client.take(
+            RootsAnswer(TRUST_DOMAIN, restored, 50, "ours", (), 50, NOW.timestamp() + client.elapsed, window=600)
+        )
+
+    assert client.memory.has_lost_root

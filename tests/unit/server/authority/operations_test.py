@@ -6,12 +6,17 @@ import pytest
 from msgspec.structs import asdict
 
 from caserver.errors import NotLeader, PermissionDenied
+from caserver.server.keys.sealed_values import Verifier
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.operations.ca import IssuedLeaf, Plan
 from caserver.server.operations.request import STEP_TIMEOUT, Writes, operation
 from caserver.server.operations.table import OPERATIONS
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import DeleteToken, IssueLeaves
+from caserver.server.state.stored.results import Refused
 from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.nodes import KEYRING
 from tests.unit.server.authority.examples import COLLEAGUE, EXAMPLES, NOW, OPERATOR, Servers, secret_of, states
 
 REQUEST_ID = "the request"
@@ -124,6 +129,31 @@ async def test_a_write_changes_something_and_records_its_request_id_as_declared(
 
     assert scene.servers.facts != before
     assert (REQUEST_ID in scene.log.state.requests) == (declaration(name).writes is not Writes.IDEMPOTENT)
+
+
+@every_write
+async def test_every_secret_of_a_write_opens_for_the_purpose_of_its_row(name):
+    """Otherwise no backup could be restored, and the cluster secret could not be changed."""
+    scene = await Scene.of(name)
+
+    await scene.ask()
+
+    values = sealed_values(scene.log.state)
+    assert values
+    for each in values.items():
+        Verifier(KEYRING).verify(*each)
+
+
+@names(lambda row: row.is_write and row.writes is not Writes.IDEMPOTENT)
+async def test_apply_refuses_a_command_that_is_proposed_twice(name):
+    """A retry can reach the log while the first attempt is still under way."""
+    scene = await Scene.of(name)
+
+    await scene.ask()
+
+    own = [command for command, _ in scene.log.entries if getattr(command, "request_id", "") == REQUEST_ID]
+    assert own
+    assert [each for each in own if not isinstance(apply(scene.log.state, each)[1], Refused)] == []
 
 
 @every_write

@@ -16,6 +16,7 @@ from caserver.server.state.stored.commands import BeginChange
 from caserver.server.state.views.held_keys import key_of
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, active, build_node, running
+from tests.unit.server.authority.examples import NOW, states
 from tests.unit.server.authority.external_test import VAULT_A, put, scene
 
 
@@ -101,3 +102,10 @@ async def test_no_listed_certificate_has_a_withdrawn_key():
         roots = Roots.of(node.state).roots
         listed = {key_of(pem) for root in roots for pem in (root.root_cert, *(root.intermediate_certs or ()))}
         assert listed == {key_of(active(node).pem)}
+
+
+async def test_a_barred_root_does_not_count_as_its_own_listed_twin():
+    full = (await states()).full
+
+    with pytest.raises(InvalidConfig, match="was withdrawn"):
+        require_not_barred(bar_roots(full, [full.active_root]), full.active_root.pem, NOW)

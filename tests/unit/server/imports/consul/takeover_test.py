@@ -356,3 +356,10 @@ def test_roles_cannot_multiply_the_state():
 
     with pytest.raises(InvalidArchive, match="more than 500000 policies and identities"):
         taken(role, token(Roles=[{"ID": "big"}] * 51))
+
+
+def test_the_first_state_has_the_bytes_of_the_former_release():
+    """Servers of two releases may begin the same cluster, and each of them computes its first state."""
+    state = b"".join(encode_state(first_state(taken(token()))))
+
+    assert hashlib.sha256(state).hexdigest()[:16] == "44f7e4375ad7248f"

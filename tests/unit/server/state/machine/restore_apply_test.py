@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import decode_state, encode_command, encode_state
+from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
 from caserver.server.state.stored.acl import ACLMode
 from caserver.server.state.stored.commands import Command, DistrustRoot, RestoreAbort, RestoreChunk, RestoreCommit
-from caserver.server.state.stored.model import HOUR, RESTORE_IDLE, CAState, Index, RootID
+from caserver.server.state.stored.model import HOUR, RESTORE_IDLE, CAState, Index, PendingKey, RootID
 from caserver.server.state.stored.results import Reason, Refused
 from caserver.server.state.stored.sealed import Sealed
 from caserver.server.state.views.lifecycle import GiveUpRestore, due, next_due
@@ -327,3 +329,11 @@ def test_a_cluster_without_an_acl_mode_takes_that_of_the_snapshot():
     past = replace(past, acl=replace(past.acl, index=4, mode=ACLMode(enabled=True, default_allow=False)))
 
     assert applied(before, *restores(past)).acl.mode == past.acl.mode
+
+
+def test_the_key_of_a_csr_does_not_pass_to_another_ca():
+    cluster = replace(initialized(), raised_to=3, pending_key=PendingKey(b"sealed", b"public", "csr"))
+    same = replace(cluster, pending_key=UNSET)
+
+    assert restored_state(cluster, same, NOW).pending_key == cluster.pending_key
+    assert restored_state(cluster, replace(same, cluster_id="another"), NOW).pending_key is UNSET

@@ -11,10 +11,8 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.errors import Corrupt
-from caserver.server.authority.upkeep import resealing
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import encode_command
-from caserver.server.state.machine.members import MEMBERS
 from caserver.server.state.machine.sealed_paths import sealed_paths
 from caserver.server.state.machine.sealing import (
     erases,
@@ -114,11 +112,6 @@ def test_names_and_purposes_stay_as_released() -> None:
         "csr/e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855": "ca-csr-key",
         "jwt/k1": "jwt-key/k1",
     }
-
-
-def test_the_leader_reseals_each_kind_of_value_for_the_purpose_of_its_row() -> None:
-    for kind in (naming.kind for member in MEMBERS.values() for naming in member.sealed.values()):
-        assert resealing.purpose_of(f"{kind}/PrivateKey") == purpose_of(f"{kind}/PrivateKey")
 
 
 @pytest.mark.parametrize("name", ["later/1", "configuration/5/Later"])
