@@ -1,6 +1,6 @@
 """Clock, randomness and worker threads: the only sources of time, random numbers and threads in the program.
 
-``agent`` creates them and passes them down. Tests and the simulator pass their own, and so run the real code in virtual
+``server.daemon`` creates them and passes them down. Tests and the simulator pass their own, and so run the real code in virtual
 time. ``tests/unit/architecture_test.py`` refuses other uses of these modules.
 """
 

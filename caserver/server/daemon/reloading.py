@@ -2,7 +2,7 @@
 
 A reload reads all files again, checks everything, and only then applies what may change. One fault, also in a certificate
 or key, leaves all settings as they are. Changes that need a restart are logged and not applied. The certificate of HTTPS
-is replaced without a reload. Other cluster secrets take effect in ``agent/secret_change.py``.
+is replaced without a reload. Other cluster secrets take effect in ``daemon/secret_change.py``.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@
 
 **Who gets what.** The daemon and some commands build a ``Keyring``, only to wrap it in narrow objects. Every other room
 gets these objects. They ask the keyring at each use, so a reload that changes the secret (``Keyring.adopt``) reaches them all.
-A ``FileKeys`` and a ``NodeIdentity`` are fixed; ``daemon/secret_change.py`` makes their holders ask for new ones. So is a single
-``AuditKey``, which the audit trail fetches for each write.
+A ``FileKeys`` and a ``NodeIdentity`` are fixed; ``daemon/secret_change.py`` makes their holders ask for new ones.
+An ``AuditKey`` is fixed, too, so the audit trail fetches it for each write.
 
 Read the files in this order:
 

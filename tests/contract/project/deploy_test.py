@@ -148,7 +148,6 @@ def in_compose(secrets: Path) -> Iterator[Container]:
         yield Container(name, words, files, directories, environ)
 
 
-@pytest.mark.program
 def test_the_image_has_no_known_mistake() -> None:
     done = subprocess.run([HADOLINT, DEPLOY / "Dockerfile"], capture_output=True, text=True, check=False)
 

@@ -122,7 +122,7 @@ def test_a_deleted_test_selects_nothing():
     assert changed.slow_tests(["tests/e2e/gone_test.py", "README.md"]) == []
 
 
-@pytest.mark.program
+@pytest.mark.slow
 def test_committed_edited_moved_and_new_files_are_changed(tmp_path):
     def git(*words):
         subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@example.com", *words], cwd=tmp_path, check=True)

@@ -1,4 +1,4 @@
-"""A token in memory, for the real provider ``pkcs11``. ``contract/providers/pkcs11`` shows that SoftHSM behaves alike."""
+"""A token in memory, for the real provider ``pkcs11``. ``features/hsm/module_test.py`` shows that SoftHSM behaves alike."""
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding

@@ -83,6 +83,8 @@ PLAINTEXT_USERS = {
     "server.keys.private_keys:KeySetting.has_certificate": "yes or no",
     "server.keys.private_keys:KeySetting.includes": "yes or no",
     "server.keys.private_keys:KeySetting.key": "an OperatorKey",
+    "server.keys.private_keys:OperatorKey.__init__": "nothing",
+    "server.keys.private_keys:OperatorKey.load": "a SignOnlyKey",
     "server.keys.private_keys:OperatorKey._meaning": "the text, only for the comparison of two keys",
     "server.keys.private_keys:OperatorKey.sealed": "a sealed value",
     "server.keys.private_keys:OperatorKey.unsealed": "an OperatorKey",
@@ -92,6 +94,7 @@ PLAINTEXT_USERS = {
     "server.keys.sealed_values:SnapshotKeys.is_seal_of": "yes or no",
     "server.keys.sealed_values:Verifier.verify": "nothing",
     "server.keys.seals:ConfigurationSeals.open_provider_secrets": "the tokens of a provider as text; its purpose opens no key",
+    "server.keys.token_key:TokenKey.__init__": "nothing",
     "server.keys.token_key:TokenKey.mac": "a MAC",
 }
 
@@ -220,7 +223,7 @@ def raw_key_users(sources: Sources) -> set[str]:
 
 def plaintext_users(sources: Sources) -> set[str]:
     """A new method of a narrow object must not hand out what the wall protects."""
-    names = {"keyring.open", "reveal", *(f"return {each}" for each in HIDING_PLACES)}
+    names = {"keyring.open", "reveal", "self._text", "self._opened", *(f"return {each}" for each in HIDING_PLACES)}
     return {place for each in sources.values() if within(each.name, KEYS) for place in each.places_that_use(names)}
 
 
@@ -306,7 +309,8 @@ def test_a_further_export_within_keys_is_found() -> None:
 
 
 @pytest.mark.parametrize(
-    "returned", ["self._text.reveal()", "self._keyring.open(value, purpose=purpose)", "self._keyring"]
+    "returned",
+    ["self._text.reveal()", "self._opened[1]", "self._keyring.open(value, purpose=purpose)", "self._keyring"],
 )
 def test_a_further_accessor_within_keys_is_found(returned: str) -> None:
     planted = Source(f"{KEYS}.planted", f"def get(self):\n    return {returned}")
