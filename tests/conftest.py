@@ -96,6 +96,14 @@ def preloaded_servers() -> Iterator[None]:
     Cluster.templates.close()
 
 
+@pytest.fixture
+def with_systemctl(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the examples load on a machine without systemd: the agent refuses a command whose program is missing."""
+    directory = tmp_path_factory.mktemp("bin")
+    (directory / "systemctl").touch(mode=0o755)
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{directory}")
+
+
 @pytest.fixture(scope="session")
 def openbao(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """Start one OpenBao in memory for all tests. Each test must use its own paths."""

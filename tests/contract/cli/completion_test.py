@@ -94,6 +94,7 @@ def completed_by_bash(tmp_path: Path, *words: str) -> list[str]:
     return run("bash", script, tmp_path).split()
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("words", "expected"),
     [

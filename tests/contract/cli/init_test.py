@@ -30,7 +30,7 @@ def sourced(out, program="sh"):
     return dict(each.split("=", 1) for each in shell.stdout.decode().split("\0") if each)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
     out, names = tmp_path / "it's $HOME", [f"ca{each}" for each in range(1, count + 1)]

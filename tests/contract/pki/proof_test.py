@@ -42,6 +42,7 @@ def test_validity_is_checked_at_the_given_time():
     assert prove(cells, NOW + timedelta(days=365))[0].endswith("expired at 2030-06-04T11:59:00Z")
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("old_key", CA_KEYS)
 def test_rotations_between_all_key_types_pass(old_key: str):
     for new_key in (*CA_KEYS, "rsa-4096"):

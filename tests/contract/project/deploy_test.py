@@ -154,6 +154,7 @@ def test_the_image_has_no_known_mistake() -> None:
     assert (done.returncode, done.stdout) == (0, "")
 
 
+@pytest.mark.quick(cases=29)
 @pytest.mark.parametrize(
     ("name", "version"),
     [

@@ -19,7 +19,7 @@ PROGRAMS = sorted({"scripts.lock", *re.findall(r"exec python -m (scripts\S+)", "
 ARGUMENTS = {"scripts.trials.sim": ["--seed=1", "--steps=1"]}
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_program_starts(program: str) -> None:
     environ = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}

@@ -61,6 +61,7 @@ def run(directory: Path, *arguments: str) -> tuple[int, list[str]]:
     return done.returncode, done.stdout.splitlines()
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("workers", [0, 2])
 def test_skips_fail_the_run_and_are_named_at_its_end(tmp_path: Path, workers: int) -> None:
     status, lines = run(tmp_path, "--fail-on-skip", f"--numprocesses={workers}")

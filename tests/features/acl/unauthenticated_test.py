@@ -88,6 +88,7 @@ async def test_a_closing_server_cancels_waiting_requests(world: World) -> None:
             await each
 
 
+@pytest.mark.quick(cases=30)
 @pytest.mark.parametrize("node", ["n1", "n2"], ids=["leader", "follower"])
 @pytest.mark.parametrize(
     ("method", "path"), [each for each, line in LINES.items() if ":" in line.needs and each[0] != "GET"]

@@ -324,6 +324,7 @@ async def test_a_hanging_disk_is_reported_and_left_by_a_reload(tmp_path):
         assert (rig.problems, list(files(tmp_path / "b"))) == ({}, [1])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("fault", ["cut short", "no CA", "accepts only"])
 async def test_a_file_that_a_restore_refuses_replaces_nothing(tmp_path, fault):
     async with started(None) as rig:

@@ -120,6 +120,7 @@ async def test_a_withdrawn_root_goes_and_no_new_cluster_of_the_partner_brings_it
     assert stolen not in us.foreign_roots
 
 
+@pytest.mark.slow
 async def test_a_root_that_the_partner_loses_in_a_restore_stays_while_its_leaves_are_replaced(net):
     us, eu = await net.pair()
     backup = await eu.backup()
@@ -251,6 +252,7 @@ async def garbled(eu, url):
     return b'{"Offer": "AA==", "Signers": {"Certificates": ["x"], "Signatures": []}}'
 
 
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize(
     "answer",
     [replayed, for_another_cluster, altered, signed_by_the_public_list, from_a_server_without_a_majority, garbled],
@@ -357,6 +359,7 @@ async def test_a_restore_keeps_the_present_partners_and_a_new_cluster_confirms_t
     assert (us.foreign_roots, new.foreign_roots, new.partner.is_from_backup) == (eu.roots, eu.roots, False)
 
 
+@pytest.mark.slow
 async def test_revoke_waits_for_a_partner_that_lacks_the_new_root(net):
     us, eu = await net.pair()
     await us.host("web-1")
@@ -505,6 +508,7 @@ async def test_a_withdrawal_arrives_even_if_the_new_root_is_unusable(net, uri, i
     assert is_usable or "malformed alternative name" in (await us.problems())["PartnerBundleStale"]
 
 
+@pytest.mark.slow
 async def test_a_partner_without_a_valid_root_is_a_problem(net):
     us, eu = await net.pair()
     backup = await eu.backup()

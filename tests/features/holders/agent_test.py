@@ -96,6 +96,7 @@ async def test_a_start_costs_one_report_and_a_restart_keeps_the_name(rig, tmp_pa
     assert not first.is_last
 
 
+@pytest.mark.slow
 async def test_a_failing_command_shows_in_report_and_metric(rig, tmp_path):
     rig.problem = "exit code 1"
     async with rig.running(web=files(tmp_path)) as agent:

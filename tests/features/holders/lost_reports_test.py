@@ -46,7 +46,7 @@ async def test_running_agents_need_no_timer_after_a_restart_of_all_servers(fleet
     assert (report["RootIDs"], report["Confirmed"], seconds < 5, web.accepts(thief.leaf)) == ([], 1, True, False)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("level", "is_running"), [(3, True), (4, True), (4, False)])
 async def test_a_restart_after_the_withdrawal_is_no_confirmation(level, is_running):
     async with fleet_of(dev=False, releases=servers(4, 4, level)) as fleet:
@@ -62,6 +62,7 @@ async def test_a_restart_after_the_withdrawal_is_no_confirmation(level, is_runni
         assert named(report) == [("host web-2", "CommandFailed" if is_running else "Silent")]
 
 
+@pytest.mark.slow
 async def test_force_lists_a_stopped_host_that_only_the_ledger_knows(fleet):
     _, _, stopped = [await fleet.agent(f"web-{number}") for number in (1, 2, 3)]
     stopped.is_running = False
@@ -115,6 +116,7 @@ async def test_a_sidecar_that_has_ended_stays_gone_after_a_restart(fleet):
     assert (report["RootIDs"], seconds >= 40) == ([], True)  # a running one would have reported by then
 
 
+@pytest.mark.slow
 async def test_a_stopped_agent_behind_the_address_of_a_healthy_one_is_named(fleet):
     await fleet.agent("web-1")
     stopped = await fleet.reporting(await fleet.token())
@@ -124,6 +126,7 @@ async def test_a_stopped_agent_behind_the_address_of_a_healthy_one_is_named(flee
     assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == ["Silent"]
 
 
+@pytest.mark.slow
 async def test_a_python_service_counts_while_it_shows_that_it_runs(fleet):
     await fleet.agent("web-1")
     killed = await fleet.reporting(await fleet.token(), is_transient=True)
@@ -161,6 +164,7 @@ async def test_a_report_that_a_hanging_server_reads_late_does_not_replace_a_newe
     assert (fleet.world.node.requests[REPORT, "PUT", 200], (await fleet.survey())["Holders"]) == (3, [])
 
 
+@pytest.mark.slow
 async def test_a_revocation_that_ends_no_root_keeps_the_open_one(fleet):
     thief, web, _ = [await fleet.agent(f"web-{number}") for number in (1, 2, 3)]
     thief.is_running = False

@@ -39,6 +39,7 @@ async def test_a_process_ends_only_its_own_former_names(fleet, first, later, end
     assert (report["Confirmed"], named(report)) == ((1, []) if ends else (0, [("host web-2", "Silent")]))
 
 
+@pytest.mark.slow
 async def test_the_same_run_of_another_host_ends_no_name(fleet):
     await fleet.agent("web-1")
     (await fleet.agent("web-2")).is_running = False
@@ -98,6 +99,7 @@ async def test_after_a_restart_of_all_servers_a_stopped_agent_on_a_former_name_s
     assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
 
 
+@pytest.mark.slow
 async def test_the_end_of_a_name_does_not_speak_for_a_later_order_under_it(fleet):
     await fleet.agent("web-1")
     first, receipts = await fleet.reporting(await fleet.token()), fleet.world.node.receipts

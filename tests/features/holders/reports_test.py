@@ -93,7 +93,7 @@ async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confir
     assert (report["RootIDs"], report["Written"], int(seconds)) == ([], int(not confirms), waits)
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("other", ["an older agent", "a stolen token", "a deleted host", "a reader of the cache"])
 async def test_a_holder_that_shows_nothing_keeps_the_routine_window(fleet, other):
     await fleet.agent("web-1")
@@ -137,6 +137,7 @@ async def test_a_failing_host_stops_it_at_each_step_until_the_repair(fleet, step
     assert not db.accepts(thief.leaf)
 
 
+@pytest.mark.slow
 async def test_a_stopped_agent_is_named_with_its_last_contact_until_it_is_deleted(fleet):
     await fleet.agent("web-1")
     stopped, seen = await fleet.agent("web-2"), fleet.world.clock.now()
@@ -174,7 +175,7 @@ async def test_force_lists_failing_and_silent_holders_without_a_second_wait(flee
     assert "cut off before, and may accept these stolen leaves, too: web on host web-3" in " ".join(report["Warnings"])
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [lambda _: True, is_shortened, is_withdrawn], ids=["rotate", "shorten", "withdraw"])
 async def test_force_gives_a_slow_agent_its_time(fleet, step):
     thief, slow, ends = await fleet.agent("web-1"), await fleet.agent("web-2"), []
@@ -189,7 +190,7 @@ async def test_force_gives_a_slow_agent_its_time(fleet, step):
     assert (report["Behind"], slow.accepts(thief.leaf), 35 < seconds < 37) == ([], False, True)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("due_in", "force"), [(180, False), (30, True)])
 async def test_a_planned_restart_is_waited_for_and_shown(fleet, due_in, force):
     await fleet.agent("web-1")
@@ -276,6 +277,7 @@ async def test_the_report_of_a_replaced_process_does_not_block_it(fleet, success
     assert (report["RootIDs"], report["Unable"], seconds >= 30) == ([], 1, True)
 
 
+@pytest.mark.slow
 async def test_a_single_run_counts_as_written_and_is_named_at_the_end(fleet):
     await fleet.agent("web-1")
     once = await fleet.agent("web-2")
@@ -299,7 +301,7 @@ async def test_a_single_run_counts_as_written_and_is_named_at_the_end(fleet):
     assert (report["RootIDs"], report["Written"]) == ([], 1)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("reports", [True, False])
 async def test_a_holder_that_force_has_just_cut_off_is_not_moving(fleet, reports):
     await fleet.agent("web-1")
@@ -341,6 +343,7 @@ async def test_a_released_name_is_no_holder(fleet):
     assert (await fleet.survey())["Failing"] == 0
 
 
+@pytest.mark.slow
 async def test_the_leader_ends_a_revocation_that_nobody_continues(fleet):
     await fleet.agent("web-1")
     agent = await fleet.agent("web-2")
@@ -365,6 +368,7 @@ async def test_one_request_cannot_skip_the_confirmation_of_the_chains(fleet):
     assert (report["Step"], report["MayWithdraw"], len(fleet.state.roots)) == ("shorten", False, 2)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_the_holders_of_a_backup_are_known_in_a_new_cluster(fleet, is_stopped):
     thief, agent, late = await fleet.agent("web-1"), await fleet.agent("web-2"), await fleet.token("db")
@@ -413,6 +417,7 @@ async def test_a_stopped_host_is_named_although_the_backup_lacks_its_leaf(fleet,
         )
 
 
+@pytest.mark.slow
 async def test_the_handover_of_a_lost_root_is_waited_for(fleet):
     await fleet.agent("web-1")
     agent, backup = await fleet.agent("web-2"), await save(fleet)
@@ -426,6 +431,7 @@ async def test_the_handover_of_a_lost_root_is_waited_for(fleet):
     assert any("web-2: it still trusts a root that a restore has lost" in each for each in fleet.told)
 
 
+@pytest.mark.slow
 async def test_a_leaf_that_only_the_ledger_knows_confirms_nothing(fleet):
     """The agent got its new leaf, could not write it, and stopped. Then all servers lost their memory."""
     await fleet.agent("web-1")
@@ -483,6 +489,7 @@ async def test_a_rotation_is_followed_in_the_same_way(fleet, obstacle):
     )
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("evidence", ["a read", "a report"])
 async def test_readers_of_the_bundle_get_their_refresh_hint(fleet, evidence):
     await fleet.agent("web-1")

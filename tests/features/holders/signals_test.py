@@ -259,6 +259,7 @@ async def test_a_restart_that_is_due_in_time_is_no_risk(fleet):
     assert [each[0] for each in await checks(fleet)] == ["WARN"]
 
 
+@pytest.mark.slow
 async def test_holders_that_force_has_cut_off_are_broken_now(fleet):
     _, stopped, by_hand = await fleet.agent("web-1"), await fleet.agent("web-2"), await fleet.token("db")
     stopped.is_running = by_hand.is_running = False
@@ -287,6 +288,7 @@ async def test_a_liar_fills_no_list_and_hides_no_host(fleet):
     assert "web-1" in str(found)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("other", ["confirms", "writes", "cannot report", "serves the bundle"])
 async def test_doctor_foresees_the_time_of_a_revocation(fleet, other):
     await fleet.agent("web-1", confirms=other != "writes")

@@ -455,6 +455,7 @@ async def test_a_restore_brings_back_no_destroyed_key_of_a_former_root_or_a_csr(
     assert list(keys_in_use(lab.node.state)) == [kept]
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_dry_run_agrees_with_the_change(builtin, seed):
     chance, lab = random.Random(seed), builtin

@@ -119,6 +119,7 @@ async def test_a_retry_gets_the_first_token_also_after_the_jwt_has_expired(world
         await world.node.leader.execute(replace(caller, request_id="r2"), second)
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("ended", ["logout", "method deleted", "token deleted", "expired"])
 async def test_nothing_is_answered_to_a_token_that_has_ended(world: World, ended: str) -> None:
     token = await token_of(world)
@@ -373,6 +374,7 @@ async def test_a_method_keeps_the_claims_that_its_rules_name(world: World) -> No
     assert (refused.status, "would not work any more" in refused.text) == (400, True)
 
 
+@pytest.mark.slow
 async def test_one_subject_cannot_have_any_number_of_tokens(world: World) -> None:
     await token_of(world)
     made = world.log.applied(SetToken)[-1]

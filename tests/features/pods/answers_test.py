@@ -15,6 +15,7 @@ def works(scene, pod, verifier=None):
     return not by_both(from_pem(pod.chain), from_pem((verifier or pod).roots), scene.loop.wall)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_pod_gets_its_leaf_with_each_key_type_and_lifetime(release):
     def story(scene):
@@ -27,6 +28,7 @@ def test_a_pod_gets_its_leaf_with_each_key_type_and_lifetime(release):
     play(story, release=release)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("release", RELEASES)
 def test_all_objects_fit_the_published_schemas(release):
     samples = []
@@ -51,6 +53,7 @@ def test_all_objects_fit_the_published_schemas(release):
         assert kubernetes_validate.validate(each, f"1.{release}", strict=True) == f"1.{release}"
 
 
+@pytest.mark.slow
 def test_the_signer_follows_upgrades_of_kubernetes():
     def story(scene):
         scene.create()
@@ -150,6 +153,7 @@ def servers_ahead(scene, seconds=3600):
     set_clocks(0)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     "fault",
     [
@@ -219,6 +223,7 @@ def test_a_pod_gets_a_leaf_of_servers_whose_clocks_are_ahead_only_when_it_is_val
     play(story)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("release", "is_denied"), [(34, True), (35, False)])
 def test_a_refused_pod_is_denied_only_before_it_would_crash_the_kubelet(release, is_denied):
     def story(scene):
@@ -236,6 +241,7 @@ def test_a_refused_pod_is_denied_only_before_it_would_crash_the_kubelet(release,
     play(story, release=release)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("fault", [no_quorum, signing_limit, status_refused(503)])
 def test_no_pod_is_denied_in_an_outage_even_if_the_kubelet_crashes(fault):
     def story(scene):
@@ -253,6 +259,7 @@ def test_no_pod_is_denied_in_an_outage_even_if_the_kubelet_crashes(fault):
     play(story, release=34)
 
 
+@pytest.mark.slow
 def test_two_signers_share_a_burst_and_report_the_leaves_that_pods_got():
     def story(scene):
         pods = [scene.create() for _ in range(300)]

@@ -463,6 +463,7 @@ async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
     assert warnings[2].startswith("pods accept the stolen leaves for up to 100 s")
 
 
+@pytest.mark.slow
 async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(fleet):
     await fleet.host("thief")
     await sign(fleet, pod())

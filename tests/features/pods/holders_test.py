@@ -11,7 +11,7 @@ def behind(scene):
     return sum(service["HoldersBehind"] for service in found["Leaves"])
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_pod_is_behind_until_its_leaf_is_delivered(is_killed):
     def story(scene):
@@ -87,6 +87,7 @@ def test_a_new_signer_reports_a_leaf_that_its_predecessor_has_written():
     play(story)
 
 
+@pytest.mark.slow
 def test_pods_whose_answers_fail_do_not_starve_others():
     def story(scene):
         scene.operator.call("PATCH", "/v1/connect/ca/configuration", {"Config": {"CSRMaxPerSecond": 2}})

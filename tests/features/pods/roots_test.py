@@ -43,6 +43,7 @@ def test_a_cross_signed_leaf_is_not_held_back():
     play(story)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("change", [changes.rotate_without_cross_signing, lambda scene: scene.operator.distrust()])
 def test_a_leaf_is_held_back_until_running_pods_have_its_root(change, restarts):
@@ -62,6 +63,7 @@ def test_a_leaf_is_held_back_until_running_pods_have_its_root(change, restarts):
     play(story)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("restore", [changes.restore, changes.restore_into_new_cluster])
 def test_a_root_that_a_restore_has_lost_stays_until_pods_have_renewed(restore):
     def story(scene):
@@ -116,6 +118,7 @@ def test_a_server_with_a_wrong_clock_does_not_end_the_wait_for_a_root():
     play(story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", ["no signer", "Kubernetes refuses leaves"])
 def test_a_lost_root_stays_longer_while_pods_cannot_renew(outage):
     def story(scene):

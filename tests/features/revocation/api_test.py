@@ -47,6 +47,7 @@ def count(fleet, kind):
     return sum(isinstance(command, kind) for command, _ in fleet.world.leader_log.entries)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 @pytest.mark.parametrize("flag", ["host", "accessor-id", "service", "all"])
 async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, leader):
@@ -104,6 +105,7 @@ async def test_leaves_under_former_roots_end_too(fleet):
     assert len(fleet.state.roots) == 1
 
 
+@pytest.mark.slow
 async def test_a_holder_that_stays_behind_is_named_and_cut_off_only_by_force(fleet):
     thief, stopped, running = await fleet.host("web-1"), await fleet.host("web-2"), await fleet.host("web-3")
     stopped.is_running = False
@@ -122,6 +124,7 @@ async def test_a_holder_that_stays_behind_is_named_and_cut_off_only_by_force(fle
     assert [await fleet.accepts(each.chain) for each in (thief, stopped, running)] == [False, False, True]
 
 
+@pytest.mark.slow
 async def test_a_holder_that_moves_late_is_waited_for(fleet):
     await fleet.host("web-1")
     late = await fleet.host("web-2")
@@ -513,6 +516,7 @@ async def test_roots_stay_compromised_when_a_host_joins_their_interrupted_revoca
     assert barred_roots(fleet.state)[state.active_root.id].distrusted
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("name", ["web-1", "web-2", ""], ids=["its namesake", "another host", "a token"])
 async def test_a_finished_revocation_begins_again_after_a_further_deletion(fleet, name):
     await fleet.host("web-1")

@@ -33,7 +33,7 @@ async def doctor(fleet):
     return [each.result for each in check_holders(await fleet.survey(), fleet.world.clock.now())]
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 300])
 async def test_doctor_names_a_host_that_stops_before_the_chains_are_shortened(fleet, pause):
     agent = await rotate(fleet)

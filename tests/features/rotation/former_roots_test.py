@@ -133,6 +133,7 @@ def test_a_wrong_number_of_roots_is_refused(capsys: pytest.CaptureFixture[str], 
     assert "name one root" in capsys.readouterr().err
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("status", "body", "waits"),
     [(200, '{"Effect": "store"}', True), (200, '{"Effect": "nothing"}', False), (400, "", False), (409, "", False)],

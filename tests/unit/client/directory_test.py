@@ -234,6 +234,7 @@ BAD_ROOTS = {
 }
 
 
+@pytest.mark.quick(cases=12)
 @pytest.mark.parametrize(
     ("name", "problem"), [*(("combined", each) for each in BAD_LEAVES), *(("roots", each) for each in BAD_ROOTS)]
 )

@@ -138,6 +138,7 @@ def test_a_header_that_always_differs_costs_one_report_for_each_answer_with_root
             ca.wake()
 
 
+@pytest.mark.slow
 def test_another_token_gets_all_reports_again(ca, tmp_path):
     (file := tmp_path / "token").write_text("first")
     with feeding(ca, credentials=TokenFile(file)):
@@ -167,7 +168,7 @@ def test_only_a_login_of_another_subject_names_another_caller(ca, tmp_path):
         assert log_in("web", 1) == log_in("web", 2) != log_in("db", 3)
 
 
-@pytest.mark.quick(cases=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [403, 404, 409, 429, 500])
 def test_a_failed_report_is_logged_once_repeated_and_moves_no_server(ca, status, caplog):
     ca.refusals[REPORT], other = Refusal(status, "no"), FakeCA()
@@ -240,6 +241,7 @@ def test_an_obstacle_is_repeated_with_the_time_that_is_left():
     }
 
 
+@pytest.mark.slow
 def test_a_report_waits_for_a_pending_change_and_a_failure_does_not(ca):
     with feeding(ca, reporter=lambda servers: Reporter(servers, NAME)) as (feed, reporter):
         reporter.update(99, {"web": Effect(is_pending=True)})

@@ -250,6 +250,7 @@ async def test_a_client_certificate_authenticates_a_connection() -> None:
         assert not known.at_eof()
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("narrow", [True, False])
 async def test_a_handshake_without_a_certificate_authenticates_nobody(narrow) -> None:
     limits = Limits(connections=2, per_client=2, opening_seconds=2.0)

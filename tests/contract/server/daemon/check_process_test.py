@@ -100,6 +100,7 @@ async def test_it_gets_no_secret_of_the_environment(monkeypatch):
     assert b"do-not-pass" not in environment
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("end", ["killed", "hangs"])
 async def test_the_jobs_of_a_lost_child_are_done_by_the_server(end):
     async with running() as rig:

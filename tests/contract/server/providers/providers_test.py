@@ -229,6 +229,7 @@ async def test_a_later_leader_signs_with_the_same_keys(subject: Subject) -> None
     assert verify_chain(signed.pem, prepared.intermediates, (prepared.root_pem,), now()) is None
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize(
     ("old_kind", "new_kind", "vault_server"),
     [case(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)],

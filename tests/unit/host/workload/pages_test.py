@@ -64,6 +64,7 @@ async def test_a_malformed_request_is_ended_without_a_log_line(
     assert not caplog.records
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", [b"GET http://xn--a/ready", b"GET http://a:99999/", b"GET http://[/", b"CONNECT xn--a:x", b"OPTIONS *"]
 )

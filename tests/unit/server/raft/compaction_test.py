@@ -42,6 +42,7 @@ class LargeRegister(Register):
         yield bytes(32 << 20)
 
 
+@pytest.mark.slow
 def test_a_large_state_is_written_less_often_but_at_once_if_a_secret_is_erased():
     lab = Lab("A", snapshot_every=10, machine=LargeRegister, erased=lambda _, after: after[-1] == "erase")
     lab["A"].engine.tick()

@@ -294,6 +294,7 @@ async def test_pieces_of_any_size_are_parsed_in_order(size: int) -> None:
     assert answers.endswith(b'{"Live":true}')
 
 
+@pytest.mark.slow
 async def test_many_pipelined_requests_with_small_bodies_are_answered() -> None:
     body = gzip.compress(b"x" * 3000)
     put = request(SIGN, "Content-Encoding: gzip", f"Content-Length: {len(body)}") + body

@@ -47,6 +47,7 @@ async def server() -> AsyncIterator[World]:
         yield found
 
 
+@pytest.mark.quick(cases=27)
 @pytest.mark.parametrize("endpoint", [*EXACT.values(), *SUBTREES.values()], ids=lambda endpoint: endpoint.path)
 async def test_unsupported_methods_are_refused(server: World, endpoint: PathRoutes) -> None:
     allow = ",".join(("OPTIONS", *(each for each in endpoint.methods if each != "OPTIONS")))
@@ -88,6 +89,7 @@ async def test_only_the_default_partition_exists(server: World, path: str) -> No
     assert (await server.fetch("PUT", "/v1/connect/ca/rotate?plan&partition=default")).status == 200
 
 
+@pytest.mark.quick(cases=22)
 @pytest.mark.parametrize("path", EXACT)
 async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None:
     for other in (path + "/", path.upper(), path + "x", path + "%20", path + ";a", path[:-1]):
@@ -118,6 +120,7 @@ async def test_a_subtree_without_its_slash_is_redirected(server: World, endpoint
     assert (moved.status, moved.headers["Location"]) == (301, location + "?a=b")
 
 
+@pytest.mark.quick(cases=19)
 @pytest.mark.parametrize("path", READ)
 async def test_json_is_indented_on_request(world: World, path: str) -> None:
     for query in ("", "?pretty", "?pretty=false", "?pretty=1", "?foo=bar&pretty"):
@@ -153,6 +156,7 @@ ENCODINGS = {
 }
 
 
+@pytest.mark.quick(cases=17)
 @pytest.mark.parametrize("path", [*READ, ROOTS + "?index=x", "/v1/nope"])
 async def test_a_body_is_compressed_for_clients_that_accept_gzip(server: World, path: str) -> None:
     for accepted, compressed in ENCODINGS.items():

@@ -33,6 +33,7 @@ def sends_to_another_server(answer: Response) -> bool:
     return answer.status >= 500 and "Retry-After" not in answer.headers
 
 
+@pytest.mark.quick(cases=14)
 @pytest.mark.parametrize("options", ["wait=5m", "wait=500ms", "wait=500ms&consistent"])
 @pytest.mark.parametrize("path", PATHS)
 async def test_an_isolated_server_ends_the_query(path: str, options: str) -> None:

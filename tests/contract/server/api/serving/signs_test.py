@@ -59,6 +59,7 @@ async def test_signs_carry_the_time_until_the_longest_wait_is_over(world: World)
     assert times == pytest.approx([25, 50], abs=1.5)
 
 
+@pytest.mark.slow
 async def test_no_query_waits_longer_than_half_an_hour(world: World) -> None:
     async with waiting(world, await query(world, "wait=12m&longest=10h")) as reader:
         await world.clock.advance(1801)

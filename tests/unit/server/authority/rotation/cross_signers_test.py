@@ -86,6 +86,7 @@ async def work_with(roots):
         return work
 
 
+@pytest.mark.slow
 async def test_unfinished_revocations_do_not_repeat_the_search_for_paths():
     few, many = await work_with(10), await work_with(20)
 

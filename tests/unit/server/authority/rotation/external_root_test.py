@@ -443,6 +443,7 @@ async def test_a_prolonged_company_root_needs_no_cross_signature(node, company):
     assert (active(node).pem, await refusals(node)) == (prolonged.pem, [])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("is_renewed", [False, True])
 async def test_a_stolen_intermediate_is_never_accepted_again(node, company, is_renewed):
     issuing, other = company.below(), Company.root(company.now, "Root 2")

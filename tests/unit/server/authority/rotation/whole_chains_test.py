@@ -330,6 +330,7 @@ async def test_a_clock_behind_removes_no_root(mesh: Mesh) -> None:
     assert len(mesh.node.state.roots) == 2
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("story", ["rotate 150 rotate", "rotate 24 rotate 24 undo"])
 async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
     for step in (*story.split(), *["24"] * 11):

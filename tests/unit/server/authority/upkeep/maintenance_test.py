@@ -3,6 +3,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
@@ -208,6 +209,7 @@ async def test_an_idle_ca_writes_no_log_entries() -> None:
 
 
 class TestAutoRotate:
+    @pytest.mark.slow
     async def test_a_generated_root_is_replaced_after_each_period(self) -> None:
         async with leading_node(initial_configuration(auto_rotate=True, rotation_period="720h")) as node:
             (leaf,) = await node.sign("web")

@@ -268,6 +268,7 @@ def test_a_snapshot_that_cannot_be_taken_safely_is_refused(added, changed, said)
     assert not [each for each in (SECRET, OTHER_KEY.splitlines()[1]) if each in refusal.value.detail]
 
 
+@pytest.mark.slow
 def test_damage_is_refused_wherever_it_is():
     tar = gzip.decompress(snapshot(state_bin(token())))
     cases = {
@@ -294,6 +295,7 @@ def test_other_records_need_no_memory():
     assert ("keys and values", "600 in all") in takeover.left_out
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("file", "said"),
     [
