@@ -97,10 +97,11 @@ def preloaded_servers() -> Iterator[None]:
 
 
 @pytest.fixture
-def with_systemctl(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the examples load on a machine without systemd: the agent refuses a command whose program is missing."""
+def programs_of_examples(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the examples load on a bare machine: the agent refuses a command whose program is missing."""
     directory = tmp_path_factory.mktemp("bin")
-    (directory / "systemctl").touch(mode=0o755)
+    for name in ("nginx", "systemctl"):
+        (directory / name).touch(mode=0o755)
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{directory}")
 
 

@@ -251,7 +251,7 @@ def test_every_page_that_a_message_or_a_file_names_exists():
 
 
 @pytest.mark.parametrize("block", HCL)
-@pytest.mark.usefixtures("with_systemctl")
+@pytest.mark.usefixtures("programs_of_examples")
 def test_every_example_loads(block: str, tmp_path: Path) -> None:
     if "accounts = " in block:
         (tmp_path / "signer.hcl").write_text(f'servers = ["ca1:8501"]\n{block}')

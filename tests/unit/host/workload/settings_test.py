@@ -64,7 +64,7 @@ def test_a_file_describes_every_service(tmp_path: Path) -> None:
     assert api == Workload("api.v1", 0)
 
 
-@pytest.mark.usefixtures("with_systemctl")
+@pytest.mark.usefixtures("programs_of_examples")
 def test_the_example_loads() -> None:
     found = read_settings([str(ROOT / "configs" / "workload.hcl")], client=CLIENT)
 
