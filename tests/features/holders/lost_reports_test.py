@@ -1,5 +1,6 @@
 """No restart, shared name or late message makes a revocation succeed too early, or keeps it from succeeding."""
 
+import asyncio
 import json
 import socket
 
@@ -149,7 +150,8 @@ async def test_a_python_service_that_has_closed_is_not_behind(fleet):
     assert (await fleet.survey())["HoldersBehind"] == 0
 
 
-async def test_a_report_that_a_hanging_server_reads_late_does_not_replace_a_newer_one(fleet):
+@pytest.mark.parametrize("is_kept", [False, True], ids=["new connection", "kept connection"])
+async def test_a_report_that_a_hanging_server_reads_late_does_not_replace_a_newer_one(fleet, is_kept):
     web, tags = await fleet.agent("web-1"), [tag_of_id(fleet.state.active_root.id)]
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await web.follow()
@@ -158,6 +160,10 @@ async def test_a_report_that_a_hanging_server_reads_late_does_not_replace_a_newe
     head = f"PUT {REPORT} HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {web.token}\r\nContent-Length: {len(body)}"
 
     with socket.create_connection(fleet.world.server.addresses[0]) as gone:  # closed before the server runs again
+        if is_kept:
+            gone.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            gone.setblocking(False)
+            assert b" 200 " in await asyncio.get_running_loop().sock_recv(gone, 65536)
         gone.sendall(f"{head}\r\n\r\n{body}".encode())
     await fleet.survey()
 

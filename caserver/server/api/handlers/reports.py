@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import lru_cache
 
 import msgspec
@@ -29,6 +30,8 @@ async def put_report(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     if not (header := report_header(node, node.log.state)):
         raise Conflict("the servers take no reports yet; see: caserver operator upgrade status")
+    # The loop reads the end of a connection one turn after its last request. ``note`` below must know of that end.
+    await asyncio.sleep(0)
     report = _read(call)
     for each in report.services:
         check_service_name(each.service)
