@@ -202,6 +202,3 @@ class CommitRestore(Request[RestoreProgress], frozen=True):
 @operation(MANAGEMENT, STEP_TIMEOUT, writes=Writes.IDEMPOTENT, keep_unknown=False)
 class AbortRestore(Request[RestoreProgress], frozen=True):
     """Drop the stored pieces; the answer is ``done`` if they already replaced the state."""
-
-
-RestoreRequest = AdmitRestore | StageRestore | CommitRestore | AbortRestore
