@@ -145,8 +145,9 @@ class _Alias:
     def create_module(self, _spec: ModuleSpec) -> None:
         return None
 
-    def exec_module(self, placeholder: ModuleType) -> None:
-        former = placeholder.__name__
+    def exec_module(self, module: ModuleType) -> None:
+        """Replace the empty ``module`` that Python has made. The import then returns the entry in ``sys.modules``."""
+        former = module.__name__
         sys.modules[former] = import_module(self._present.name)
         if former.removeprefix("caserver.") in NAMES:
             keep_names(former)

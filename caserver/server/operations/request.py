@@ -39,7 +39,7 @@ class Signs(Enum):
 
 
 class Writes(Enum):
-    """What an operation changes, and why a repetition of its request does no harm.
+    """The effect of an operation on the state, and its protection against a repeated request.
 
     All but the first two are writes: they take the way in ``authority.writes``.
     """

@@ -324,7 +324,7 @@ class FreedName(Value, frozen=True, array_like=True):
 
 
 class Grants(Value, frozen=True):
-    """What operators have decided for single services; ``state.views.leaf_contents`` applies it."""
+    """The names, lifetimes and renewals of single services; ``state.views.leaf_contents`` applies them."""
 
     services: Map[str, ServiceGrant] = Map()
     renewals: Map[str, int] = Map()  # service -> index at which its holders were last told to take new keys
