@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.output import format_flag, say, show
 from caserver.client import UnexpectedResponse
 from caserver.common.files import replacing
@@ -377,29 +377,34 @@ FORMAT = (
     format_flag("pretty", "json"),
     Flag("meta", "Also show the hash and the indexes.", takes=Takes.NOTHING),
 )
-OUT = Flag("out", "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is.")
+OUT = Flag(
+    "out",
+    "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is.",
+    kind=Kind.WRITE,
+)
 _TOKEN_ID = (
-    Flag("id", "Accessor ID of the token. A unique prefix is enough."),
-    Flag("accessor-id", "The same as -id."),
+    Flag("id", "Accessor ID of the token. A unique prefix is enough.", kind=Kind.WORD),
+    Flag("accessor-id", "The same as -id.", kind=Kind.WORD),
 )
 _POLICY_ID = (
-    Flag("id", "ID of the policy. A unique prefix is enough."),
-    Flag("name", "Name of the policy."),
+    Flag("id", "ID of the policy. A unique prefix is enough.", kind=Kind.WORD),
+    Flag("name", "Name of the policy.", kind=Kind.WORD),
 )
-DESCRIPTION = Flag("description", "Description for people.")
+DESCRIPTION = Flag("description", "Description for people.", kind=Kind.TEXT)
 _TOKEN_LINKS = (
-    Flag("policy-id", "ID of a policy for the token.", Takes.VALUES),
-    Flag("policy-name", "Name of a policy for the token.", Takes.VALUES),
+    Flag("policy-id", "ID of a policy for the token.", Takes.VALUES, kind=Kind.WORD),
+    Flag("policy-name", "Name of a policy for the token.", Takes.VALUES, kind=Kind.WORD),
     Flag(
         "service-identity",
         "Service that may use the token: SERVICENAME or SERVICENAME:DATACENTER1,DATACENTER2.",
         Takes.VALUES,
+        kind=Kind.IDENTITY,
     ),
 )
 _POLICY_CONTENT = (
     DESCRIPTION,
-    Flag("rules", "The rules; @FILE reads them from a file, - from standard input."),
-    Flag("valid-datacenter", "Datacenter where the policy is valid. The default is all.", Takes.VALUES),
+    Flag("rules", "The rules; @FILE reads them from a file, - from standard input.", kind=Kind.CONTENT),
+    Flag("valid-datacenter", "Datacenter where the policy is valid. The default is all.", Takes.VALUES, kind=Kind.WORD),
 )
 
 
@@ -432,6 +437,7 @@ COMMANDS = (
         Flag(
             "default-policy",
             "Access when no rule matches: deny or allow. The default is the current policy, or deny if there is none.",
+            kind=Kind.WORD,
         ),
     ),
     acl_command(
@@ -446,7 +452,7 @@ COMMANDS = (
         "Create a policy.",
         'policy create -name=web -rules=\'service "web" { policy = "write" }\'',
         _create_policy,
-        Flag("name", "Name of the policy."),
+        Flag("name", "Name of the policy.", kind=Kind.WORD),
         *_POLICY_CONTENT,
         *FORMAT,
     ),
@@ -472,7 +478,7 @@ COMMANDS = (
         "policy update -name=web -rules=@web.hcl",
         _update_policy,
         _POLICY_ID[0],
-        Flag("name", "With -id: the new name. Without -id: the name of the policy."),
+        Flag("name", "With -id: the new name. Without -id: the name of the policy.", kind=Kind.WORD),
         *_POLICY_CONTENT,
         Flag("no-merge", "Clear all fields without a flag.", takes=Takes.NOTHING),
         *FORMAT,
@@ -491,11 +497,13 @@ COMMANDS = (
         "Create a token. Its secret is shown only once.",
         "token create -description=web -policy-name=web",
         _create_token,
-        Flag("accessor", "Accessor ID for the token, a UUID. The default is a new one."),
-        Flag("secret", "Secret ID for the token, a UUID. Other users can see it in the process list."),
+        Flag("accessor", "Accessor ID for the token, a UUID. The default is a new one.", kind=Kind.WORD),
+        Flag(
+            "secret", "Secret ID for the token, a UUID. Other users can see it in the process list.", kind=Kind.SECRET
+        ),
         DESCRIPTION,
         *_TOKEN_LINKS,
-        Flag("expires-ttl", "Lifetime of the token, 1m to 24h. The default is unlimited."),
+        Flag("expires-ttl", "Lifetime of the token, 1m to 24h. The default is unlimited.", kind=Kind.DURATION),
         Flag("local", "Mark the token as local to this datacenter.", takes=Takes.NOTHING),
         OUT,
         *FORMAT,
@@ -519,9 +527,9 @@ COMMANDS = (
         *_TOKEN_ID,
         DESCRIPTION,
         *_TOKEN_LINKS,
-        Flag("append-policy-id", "ID of a policy to add.", Takes.VALUES),
-        Flag("append-policy-name", "Name of a policy to add.", Takes.VALUES),
-        Flag("append-service-identity", "Service to add.", Takes.VALUES),
+        Flag("append-policy-id", "ID of a policy to add.", Takes.VALUES, kind=Kind.WORD),
+        Flag("append-policy-name", "Name of a policy to add.", Takes.VALUES, kind=Kind.WORD),
+        Flag("append-service-identity", "Service to add.", Takes.VALUES, kind=Kind.IDENTITY),
         Flag("merge-policies", "Add the given policies to the present ones.", takes=Takes.NOTHING),
         Flag("merge-service-identities", "Add the given services to the present ones.", takes=Takes.NOTHING),
         *FORMAT,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import complain, say
 from caserver.common.text.fields import Fault, fault_text, fold
 from caserver.errors import InvalidConfig
@@ -28,6 +28,7 @@ SOURCES = (
         "Configuration file (*.hcl or *.json), or a directory of such files. Later files override earlier ones.",
         takes=Takes.VALUES,
         placeholder="path",
+        kind=Kind.READ,
     ),
     Flag(
         "config-dir",
@@ -35,30 +36,50 @@ SOURCES = (
         takes=Takes.VALUES,
         placeholder="path",
         list_of="config-file",
+        kind=Kind.READ,
     ),
     Flag(
         "config-format",
         "Format of the configuration files, hcl or json, whatever their names. Directories are then read completely.",
         placeholder="hcl|json",
         key="config_format",
+        kind=Kind.WORD,
     ),
 )
 _SETTINGS = (
-    Flag("advertise", "Address of a single server in answers to clients. The default is -bind.", key="advertise_addr"),
+    Flag(
+        "advertise",
+        "Address of a single server in answers to clients. The default is -bind.",
+        key="advertise_addr",
+        kind=Kind.ADDRESS,
+    ),
     Flag(
         "allow-write-http-from",
         "Network that may send write requests, such as 10.0.0.0/8. The default is any.",
         takes=Takes.VALUES,
         placeholder="network",
         key="http_config.allow_write_http_from",
+        kind=Kind.WORD,
     ),
-    Flag("bind", "Address for the other servers. The default is that of the peer block.", key="bind_addr"),
-    Flag("client", "Address of the HTTP API. The default is 127.0.0.1.", key="client_addr"),
-    Flag("data-dir", "Directory for the log and snapshots of this server.", placeholder="path", key="data_dir"),
+    Flag(
+        "bind",
+        "Address for the other servers. The default is that of the peer block.",
+        key="bind_addr",
+        kind=Kind.ADDRESS,
+    ),
+    Flag("client", "Address of the HTTP API. The default is 127.0.0.1.", key="client_addr", kind=Kind.ADDRESS),
+    Flag(
+        "data-dir",
+        "Directory for the log and snapshots of this server.",
+        placeholder="path",
+        key="data_dir",
+        kind=Kind.WRITE,
+    ),
     Flag(
         "datacenter",
         "Name of the datacenter, which is part of every SPIFFE ID. The default is dc1.",
         key="datacenter",
+        kind=Kind.WORD,
     ),
     Flag(
         "dev",
@@ -71,6 +92,7 @@ _SETTINGS = (
         "Port for forwarded requests. The default is forward_port of the peer block, otherwise 8303.",
         placeholder="port",
         key="ports.forward",
+        kind=Kind.NUMBER,
     ),
     Flag(
         "hcl",
@@ -78,19 +100,30 @@ _SETTINGS = (
         "way: other users can see them in the process list.",
         takes=Takes.VALUES,
         key="hcl",
+        kind=Kind.TEXT,
     ),
     Flag(
-        "http-port", "Port of the HTTP API. The default is 8500; -1 turns it off.", placeholder="port", key="ports.http"
+        "http-port",
+        "Port of the HTTP API. The default is 8500; -1 turns it off.",
+        placeholder="port",
+        key="ports.http",
+        kind=Kind.NUMBER,
     ),
     Flag(
         "https-port",
         "Port of the HTTPS API. The default is 8501 if there is a certificate.",
         placeholder="port",
         key="ports.https",
+        kind=Kind.NUMBER,
     ),
     Flag("log-json", "Write the log as JSON.", takes=Takes.NOTHING, key="log_json"),
-    Flag("log-level", "Log level: trace, debug, info, warn or error. The default is info.", key="log_level"),
-    Flag("node", "Name of this server. The default is the host name.", key="node_name"),
+    Flag(
+        "log-level",
+        "Log level: trace, debug, info, warn or error. The default is info.",
+        key="log_level",
+        kind=Kind.WORD,
+    ),
+    Flag("node", "Name of this server. The default is the host name.", key="node_name", kind=Kind.WORD),
     Flag(
         "rejoin",
         "Join a running cluster with an empty data_dir. A server that has lost its data votes again when it has caught up; a "
@@ -102,12 +135,14 @@ _SETTINGS = (
         "restore",
         "Start a new cluster from this snapshot of caserver or Consul. Give every server the same file. It has no effect if data_dir has data.",
         placeholder="path",
+        kind=Kind.READ,
     ),
     Flag(
         "server-port",
         "Port for Raft. The default is server_port of the peer block, otherwise 8300.",
         placeholder="port",
         key="ports.server",
+        kind=Kind.NUMBER,
     ),
 )
 _CONSUL = tuple(sorted(consul_flags(), key=lambda flag: flag.name))
@@ -289,6 +324,7 @@ COMMANDS = (
     Command(
         words="validate",
         usage="[options] FILE_OR_DIRECTORY...",
+        arguments=Kind.READ,
         description="Check a configuration without starting a server. It is read as `caserver agent` would read it with the "
         "same options and environment, and all faults are reported at once. The files of a workload agent are read as "
         "`caserver workload` would read them.",

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from caserver.cli.failover import NO_LEADER, Failover
-from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
@@ -16,11 +16,11 @@ from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
 
 API_FLAGS: tuple[Flag, ...] = (
-    Flag("ca-file", "File with the CA certificates to verify the agent with. Also CONSUL_CACERT."),
-    Flag("ca-path", "Directory of such files. Also CONSUL_CAPATH."),
-    Flag("client-cert", "Client certificate, if the agent requires one. Also CONSUL_CLIENT_CERT."),
-    Flag("client-key", "Private key of the client certificate. Also CONSUL_CLIENT_KEY."),
-    Flag("datacenter", "Datacenter to query. The default is that of the agent."),
+    Flag("ca-file", "File with the CA certificates to verify the agent with. Also CONSUL_CACERT.", kind=Kind.READ),
+    Flag("ca-path", "Directory of such files. Also CONSUL_CAPATH.", kind=Kind.READ),
+    Flag("client-cert", "Client certificate, if the agent requires one. Also CONSUL_CLIENT_CERT.", kind=Kind.READ),
+    Flag("client-key", "Private key of the client certificate. Also CONSUL_CLIENT_KEY.", kind=Kind.READ),
+    Flag("datacenter", "Datacenter to query. The default is that of the agent.", kind=Kind.WORD),
     Flag(
         "http-addr",
         f"Address of the agent: host:port, a URL or unix:///path. The default is http://{DEFAULT_ADDRESS}. Also "
@@ -28,15 +28,18 @@ API_FLAGS: tuple[Flag, ...] = (
         "path of a proxy; its user:password is in CONSUL_HTTP_AUTH. Without this flag, a command goes on at the other "
         "servers in CASERVER_HTTP_SERVERS when one of them fails.",
         placeholder="address",
+        kind=Kind.ADDRESS,
     ),
     Flag(
         "stale",
         "Let any server answer, not only the leader. Faster, but the answer may be out of date.",
         takes=Takes.NOTHING,
     ),
-    Flag("tls-server-name", "Name to verify in the agent's certificate. Also CONSUL_TLS_SERVER_NAME."),
-    Flag("token", "ACL token. Prefer CONSUL_HTTP_TOKEN: other users can see flags in the process list."),
-    Flag("token-file", "File that contains the ACL token. Also CONSUL_HTTP_TOKEN_FILE."),
+    Flag("tls-server-name", "Name to verify in the agent's certificate. Also CONSUL_TLS_SERVER_NAME.", kind=Kind.HOST),
+    Flag(
+        "token", "ACL token. Prefer CONSUL_HTTP_TOKEN: other users can see flags in the process list.", kind=Kind.SECRET
+    ),
+    Flag("token-file", "File that contains the ACL token. Also CONSUL_HTTP_TOKEN_FILE.", kind=Kind.READ),
 )
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES
-from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError, options
+from caserver.cli.flags import Command, CommandFailed, Kind, Parsed, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.errors import Corrupt
 
@@ -98,6 +98,7 @@ COMMANDS = (
     Command(
         words="audit verify",
         usage="[-config-file=FILE] FILE...",
+        arguments=Kind.READ,
         description="Find added, changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
         "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong or unchecked.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",

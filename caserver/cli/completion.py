@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from caserver.cli.flags import Command, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, Kind, Parsed, Takes, UsageError
 from caserver.cli.help import pages
 from caserver.cli.output import say
 
@@ -80,6 +80,7 @@ def command(verbs: Mapping[str, Command]) -> Command:
     return Command(
         words="completion",
         usage="bash|zsh|fish",
+        arguments=Kind.TEXT,
         description="Print the completion script of a shell. The script also fits later versions of caserver.",
         example="caserver completion bash > /etc/bash_completion.d/caserver",
         run=partial(_completion, verbs=verbs),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from caserver.cli.flags import Flag, Takes
+from caserver.cli.flags import Flag, Kind, Takes
 
 # FLAG, or FLAG=KEY if the key of the configuration is not the flag with underscores.
 _NAMES: Mapping[Takes, str] = {
@@ -37,4 +37,4 @@ def consul_flags() -> Iterator[Flag]:
                 if name in _JOINS
                 else "Ignored."
             )
-            yield Flag(name, help_text, takes, key=key or name.replace("-", "_"))
+            yield Flag(name, help_text, takes, key=key or name.replace("-", "_"), kind=Kind.TEXT)

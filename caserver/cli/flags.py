@@ -16,12 +16,6 @@ _WIDTH = 74
 _ONLY_FLAGS = "[options]"
 # Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
 _HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "read", "reload", "roots", "status"}
-# Flags that name a file to be read, in every command.
-_READ_FILES = {
-    *("bearer-token-file", "join-file", "secret-file", "token-file", "client-key", "key"),
-    *("ca-file", "ca-path", "cert", "client-cert", "config-dir", "config-file", "csr", "csr-file", "restore"),
-    *("bundle", "endpoint-ca"),
-}
 
 
 class Takes(Enum):
@@ -31,6 +25,28 @@ class Takes(Enum):
     VALUES = auto()  # the flag may be repeated
     ONE = auto()  # a second value is an error, because to ignore the first one would do harm
     NOTHING = auto()  # a switch; also accepts =true and =false
+
+
+class Kind(Enum):
+    """What a value is. This decides how it is read, so every flag with a value declares it."""
+
+    TEXT = auto()  # taken as it is
+    SECRET = auto()  # like TEXT, but no message repeats it
+    CONTENT = auto()  # the text itself, @FILE, or - for standard input
+    WORD = auto()  # a name or an ID
+    NUMBER = auto()
+    DURATION = auto()
+    READ = auto()  # path of a file or directory to read
+    WRITE = auto()  # path of a file or directory to write
+    SOCKET = auto()  # path of a socket to listen at
+    COMMAND = auto()  # a program with its arguments
+    SERVICE = auto()
+    IDENTITY = auto()  # SERVICE or SERVICE:DATACENTER,DATACENTER
+    TRUST_DOMAIN = auto()
+    AUDIENCE = auto()
+    HOST = auto()  # a DNS name
+    ADDRESS = auto()  # of a host, perhaps with port and scheme
+    URL = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +60,7 @@ class Flag:
     choices: Sequence[str] = ()  # the only values; the first is the default
     list_of: str = ""  # the flag whose list the values join, to keep the order of both
     key: str = ""  # the dotted key of the configuration that the flag sets
+    kind: Kind | None = None  # None only for a switch, and with ``choices``
 
 
 DRY_RUN = Flag("dry-run", "Only show what would happen.", takes=Takes.NOTHING)
@@ -90,6 +107,7 @@ class Command:
     example: str = ""  # empty: the command without arguments
     flags: Sequence[tuple[str, Sequence[Flag]]] = ()  # titled groups
     usage: str = _ONLY_FLAGS  # arguments after the words
+    arguments: Kind | None = None  # None only if the usage names none
 
     @property
     def summary(self) -> str:
@@ -176,7 +194,7 @@ def _quoted(word: str) -> str:
 def _check_path(flag: Flag, value: str) -> None:
     """Refuse a secret in place of a path here, before any message or log can repeat it."""
     try:
-        if flag.name in _READ_FILES:
+        if flag.kind is Kind.READ:
             checked_path(value)
     except NotAPath as exc:
         raise UsageError(f"-{flag.name}: {exc.strerror}; {exc.remedy}") from None

@@ -12,7 +12,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from caserver.cli.flags import Command, Parsed, UsageError
+from caserver.cli.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.output import say, table
 from caserver.common.text.fields import nearest
 
@@ -169,6 +169,7 @@ COMMANDS = (
     Command(
         words="help",
         usage="[PAGE|FILE]",
+        arguments=Kind.TEXT,
         description="Show a page of the manual, or the list of pages. The page `commands` lists all commands. "
         "A path that begins with deploy or configs prints that example file, or lists that directory.",
         example="caserver help rotate",

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import datetime
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, go_time
-from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError
+from caserver.cli.flags import CommandFailed, Flag, Kind, Takes, UsageError
 from caserver.cli.login import labelled
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, say, table, warn
@@ -207,7 +207,10 @@ def _prune_hosts(acl: ACL) -> None:
     return say(f"Deleted {counted}. A machine that returns needs a new join string")
 
 
-_SELECT = (Flag("id", "ID of the host. A unique prefix is enough."), Flag("name", "Name of the host."))
+_SELECT = (
+    Flag("id", "ID of the host. A unique prefix is enough.", kind=Kind.WORD),
+    Flag("name", "Name of the host.", kind=Kind.WORD),
+)
 _NAMES = name_flags("If the host has several services, write SERVICE=NAME.")
 
 COMMANDS = (
@@ -218,23 +221,34 @@ COMMANDS = (
         "Consul has no such command.",
         "join-token create -service=web -service=db -host-name=web-1 -out=web.join",
         _create_join_token,
-        Flag("service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES),
+        Flag(
+            "service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES, kind=Kind.SERVICE
+        ),
         Flag(
             "host-name",
             "Name of the host in lists and commands. With -uses, each host gets a suffix.",
             placeholder="name",
+            kind=Kind.WORD,
         ),
         *_NAMES,
         DESCRIPTION,
         Flag(
-            "uses", "Number of hosts that may join, as in an autoscaling group. The default is 1.", placeholder="number"
+            "uses",
+            "Number of hosts that may join, as in an autoscaling group. The default is 1.",
+            placeholder="number",
+            kind=Kind.NUMBER,
         ),
-        Flag("ttl", "Time in which the host must join: 1m to 24h, with -uses to 2160h. The default is 1h."),
+        Flag(
+            "ttl",
+            "Time in which the host must join: 1m to 24h, with -uses to 2160h. The default is 1h.",
+            kind=Kind.DURATION,
+        ),
         Flag(
             "server",
             "Fixed address at which the host reaches HTTPS. By default, it follows the list of servers.",
             Takes.VALUES,
             "host:port",
+            kind=Kind.ADDRESS,
         ),
         OUT,
         FORMAT[0],
@@ -261,7 +275,7 @@ COMMANDS = (
         "no other host shows that logins work, as after an outage or with a wrong clock. Consul has no such command.",
         "host prune -silent-for=720h -dry-run",
         _prune_hosts,
-        Flag("silent-for", "Time since the last login: at least 2h.", placeholder="duration"),
+        Flag("silent-for", "Time since the last login: at least 2h.", placeholder="duration", kind=Kind.DURATION),
         Flag("dry-run", "Only list these hosts.", Takes.NOTHING),
         Flag("force", "Delete them even if no other host shows that logins work.", Takes.NOTHING),
     ),
@@ -272,9 +286,14 @@ COMMANDS = (
         "host update -name=web-1 -service=web -service=db",
         _update_host,
         *_SELECT,
-        Flag("service", "Service of the host. Name all of them: they replace the former ones.", Takes.VALUES),
+        Flag(
+            "service",
+            "Service of the host. Name all of them: they replace the former ones.",
+            Takes.VALUES,
+            kind=Kind.SERVICE,
+        ),
         *_NAMES,
-        Flag("new-name", "Name that the host gets.", placeholder="name"),
+        Flag("new-name", "Name that the host gets.", placeholder="name", kind=Kind.WORD),
         DESCRIPTION,
         FORMAT[0],
     ),

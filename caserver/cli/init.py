@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES, listed, load
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
 from caserver.cli.output import complain, say, warn_of_even_servers
 from caserver.common.files import replacing
@@ -34,29 +34,62 @@ if TYPE_CHECKING:
 
 _ENV, _CA, _TOKEN = "admin.env", "https-ca.pem", "management.token"
 _SETTINGS = (
-    Flag("datacenter", "Name of the datacenter, a part of every SPIFFE ID. The default is dc1.", key="datacenter"),
-    Flag("name", "Further name for HTTPS, such as that of a load balancer.", takes=Takes.VALUES, key="tls.names"),
-    Flag("https-port", "Port of the API. The default is 8501.", placeholder="port", key="ports.https"),
-    Flag("http-port", "Port of the API on loopback. The default is 8500.", placeholder="port", key="ports.http"),
-    Flag("server-port", "Port for Raft. The default is 8300.", placeholder="port", key="ports.server"),
-    Flag("forward-port", "Port for forwarded requests. The default is 8303.", placeholder="port", key="ports.forward"),
+    Flag(
+        "datacenter",
+        "Name of the datacenter, a part of every SPIFFE ID. The default is dc1.",
+        key="datacenter",
+        kind=Kind.WORD,
+    ),
+    Flag(
+        "name",
+        "Further name for HTTPS, such as that of a load balancer.",
+        takes=Takes.VALUES,
+        key="tls.names",
+        kind=Kind.HOST,
+    ),
+    Flag(
+        "https-port", "Port of the API. The default is 8501.", placeholder="port", key="ports.https", kind=Kind.NUMBER
+    ),
+    Flag(
+        "http-port",
+        "Port of the API on loopback. The default is 8500.",
+        placeholder="port",
+        key="ports.http",
+        kind=Kind.NUMBER,
+    ),
+    Flag(
+        "server-port", "Port for Raft. The default is 8300.", placeholder="port", key="ports.server", kind=Kind.NUMBER
+    ),
+    Flag(
+        "forward-port",
+        "Port for forwarded requests. The default is 8303.",
+        placeholder="port",
+        key="ports.forward",
+        kind=Kind.NUMBER,
+    ),
 )
 _NEW_CA = (
     Flag(
         "domain",
         "Give each leaf SERVICE.NAME as its DNS name and common name, which ordinary clients and databases check.",
         placeholder="name",
+        kind=Kind.HOST,
     ),
     Flag(
         "trust-domain",
         "Name of the CA in every SPIFFE ID, such as example.org. It cannot change later. The default is UUID.consul.",
         placeholder="name",
+        kind=Kind.TRUST_DOMAIN,
     ),
 )
 _SECRET_FILE = Flag(
-    "secret-file", "File with the secret of the lost cluster.", placeholder="path", key="cluster_secret_file"
+    "secret-file",
+    "File with the secret of the lost cluster.",
+    placeholder="path",
+    key="cluster_secret_file",
+    kind=Kind.READ,
 )
-_RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path")
+_RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path", kind=Kind.READ)
 _AGENT = """\
 # Server {name}. `caserver help configuration` explains all settings.
 node_name           = "{name}"
@@ -510,6 +543,7 @@ COMMANDS = (
     Command(
         words="init",
         usage="[-add | -restore=FILE] -out=DIR [options] NAME=ADDRESS...",
+        arguments=Kind.TEXT,
         description="Write the files of a new cluster. HTTPS, ACLs, the audit trail and backups are on.\n\n"
         "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
         "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
@@ -528,7 +562,12 @@ COMMANDS = (
         "      $ caserver init -kubernetes -out=secrets",
         flags=(
             *options(
-                Flag("out", "Directory for the files; new or empty, except with -add.", placeholder="path"),
+                Flag(
+                    "out",
+                    "Directory for the files; new or empty, except with -add.",
+                    placeholder="path",
+                    kind=Kind.WRITE,
+                ),
                 *_NEW_CA,
                 *_SETTINGS,
                 Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),

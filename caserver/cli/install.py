@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.installed import Installed
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
@@ -50,11 +50,28 @@ _HIDDEN = ("/root", "/home", "/run/user", *_PRIVATE)  # from a server
 _SYSTEMD_MIN = 247  # the version of systemd that brought ProtectProc=
 _NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
 _HOST = (
-    Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path"),
-    Flag("ca-file", "CA of the servers, if they have your own HTTPS certificates. It is copied.", placeholder="path"),
-    Flag("service", "Name of a service that runs on this host."),
-    Flag("out", "Directory for its files, such as /run/caserver/web.", placeholder="path", key="directory"),
-    Flag("socket", "Socket for the SPIFFE Workload API and Envoy's SDS, for root.", placeholder="path", key="socket"),
+    Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path", kind=Kind.READ),
+    Flag(
+        "ca-file",
+        "CA of the servers, if they have your own HTTPS certificates. It is copied.",
+        placeholder="path",
+        kind=Kind.READ,
+    ),
+    Flag("service", "Name of a service that runs on this host.", kind=Kind.SERVICE),
+    Flag(
+        "out",
+        "Directory for its files, such as /run/caserver/web.",
+        placeholder="path",
+        key="directory",
+        kind=Kind.WRITE,
+    ),
+    Flag(
+        "socket",
+        "Socket for the SPIFFE Workload API and Envoy's SDS, for root.",
+        placeholder="path",
+        key="socket",
+        kind=Kind.SOCKET,
+    ),
     *EXEC_FLAGS,
 )
 _PLACES = frozenset({"directory", "socket"})
@@ -344,6 +361,7 @@ COMMANDS = (
     Command(
         words="install",
         usage="[-dry-run] [-no-start] FOLDER | [-dry-run] -join-file=FILE -service=NAME [options]",
+        arguments=Kind.READ,
         description="Install and start a server or workload agent with systemd. Run it as root. You can repeat it: it takes "
         "only the missing steps, and never replaces another secret or configuration.\n\n"
         f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {AGENT}, {SECRET}, {DATA}, "

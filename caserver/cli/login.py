@@ -8,7 +8,7 @@ from pathlib import Path
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.output import complain
 from caserver.common.files import replacing
 from caserver.common.text import untrusted_json
@@ -216,20 +216,20 @@ _RULE_MEMBERS = {
     "bind-name": "BindName",
     "selector": "Selector",
 }
-_NAME = Flag("name", "Name of the auth method.")
+_NAME = Flag("name", "Name of the auth method.", kind=Kind.WORD)
 _METHOD_CONTENT = (
-    Flag("display-name", "Name for people."),
+    Flag("display-name", "Name for people.", kind=Kind.TEXT),
     DESCRIPTION,
-    Flag("max-token-ttl", "Lifetime of the tokens: 1m to 24h. The default is 1h."),
-    Flag("token-locality", "local (the default) or global."),
-    Flag("config", "Configuration in JSON; @FILE reads it from a file, - from standard input."),
+    Flag("max-token-ttl", "Lifetime of the tokens: 1m to 24h. The default is 1h.", kind=Kind.DURATION),
+    Flag("token-locality", "local (the default) or global.", kind=Kind.WORD),
+    Flag("config", "Configuration in JSON; @FILE reads it from a file, - from standard input.", kind=Kind.CONTENT),
 )
-_RULE_ID = Flag("id", "ID of the binding rule. A unique prefix is enough.")
+_RULE_ID = Flag("id", "ID of the binding rule. A unique prefix is enough.", kind=Kind.WORD)
 _RULE_CONTENT = (
     DESCRIPTION,
-    Flag("bind-type", "Only service, the default."),
-    Flag("bind-name", "Name of the service. It may contain ${value.NAME}."),
-    Flag("selector", "Condition on the claims. The default is none."),
+    Flag("bind-type", "Only service, the default.", kind=Kind.WORD),
+    Flag("bind-name", "Name of the service. It may contain ${value.NAME}.", kind=Kind.TEXT),
+    Flag("selector", "Condition on the claims. The default is none.", kind=Kind.TEXT),
 )
 _NO_MERGE = Flag("no-merge", "Clear all fields without a flag.", takes=Takes.NOTHING)
 
@@ -242,11 +242,11 @@ COMMANDS = (
         example="caserver login -method=kubernetes -bearer-token-file=/var/run/secrets/caserver/token "
         "-token-sink-file=/run/caserver/token",
         flags=api_flags(
-            Flag("method", "Auth method that accepts the JWT."),
-            Flag("bearer-token-file", "File with the JWT."),
-            Flag("token-sink-file", "File for the token. It is replaced, with mode 0600."),
-            Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES),
-            Flag("type", "Ignored. The auth method decides."),
+            Flag("method", "Auth method that accepts the JWT.", kind=Kind.WORD),
+            Flag("bearer-token-file", "File with the JWT.", kind=Kind.READ),
+            Flag("token-sink-file", "File for the token. It is replaced, with mode 0600.", kind=Kind.WRITE),
+            Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES, kind=Kind.TEXT),
+            Flag("type", "Ignored. The auth method decides.", kind=Kind.WORD),
         ),
         run=_log_in,
     ),
@@ -263,7 +263,7 @@ COMMANDS = (
         "auth-method create -name=kubernetes -type=jwt -config=@kubernetes.json",
         _create_method,
         _NAME,
-        Flag("type", "Only jwt, the default."),
+        Flag("type", "Only jwt, the default.", kind=Kind.WORD),
         *_METHOD_CONTENT,
         *FORMAT,
     ),
@@ -298,7 +298,7 @@ COMMANDS = (
         "Create a binding rule. It says for which service a JWT gets a token.",
         "binding-rule create -method=kubernetes -bind-name='${value.sa}' -selector='value.ns == shop'",
         _create_rule,
-        Flag("method", "Name of the auth method."),
+        Flag("method", "Name of the auth method.", kind=Kind.WORD),
         *_RULE_CONTENT,
         *FORMAT,
     ),
@@ -314,7 +314,7 @@ COMMANDS = (
         "List the binding rules.",
         "binding-rule list -method=kubernetes",
         _list_rules,
-        Flag("method", "Only rules of this auth method."),
+        Flag("method", "Only rules of this auth method.", kind=Kind.WORD),
         *FORMAT,
     ),
     acl_command(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from caserver.cli.agent import SOURCES
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, options
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, options
 from caserver.cli.output import say
 from caserver.cli.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keys
 from caserver.errors import Corrupt
@@ -44,7 +44,11 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 _NODE = Flag(
-    "node", "Name of the server. The default is that of the configuration.", placeholder="name", key="node_name"
+    "node",
+    "Name of the server. The default is that of the configuration.",
+    placeholder="name",
+    key="node_name",
+    kind=Kind.WORD,
 )
 COMMANDS = (
     Command(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.cli.flags import Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Flag, Kind, Parsed, Takes, UsageError
 
 _MEMBERS = {"dns": "DNSNames", "ip": "IPAddresses"}
 _NONE = "none"
@@ -12,8 +12,8 @@ def name_flags(remark: str = "") -> tuple[Flag, ...]:
     """Return the flags; ``remark`` ends the help of the first one."""
     every = f"Name all: they replace the former ones, and `{_NONE}` removes them."
     return (
-        Flag("dns", f"DNS name for the leaves. {every} {remark}".rstrip(), Takes.VALUES, "name"),
-        Flag("ip", "IP address for the leaves; otherwise like -dns.", Takes.VALUES, "address"),
+        Flag("dns", f"DNS name for the leaves. {every} {remark}".rstrip(), Takes.VALUES, "name", kind=Kind.HOST),
+        Flag("ip", "IP address for the leaves; otherwise like -dns.", Takes.VALUES, "address", kind=Kind.WORD),
         Flag("shared", "Allow names that have another owner. Each can then pose as the other.", Takes.NOTHING),
     )
 

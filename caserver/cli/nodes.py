@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import format_flag, show, table
 from caserver.common.net.host_port import host_port
 
@@ -94,8 +94,13 @@ COMMANDS = (
         flags=api_flags(
             Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),
             format_flag("table", "json"),
-            Flag("segment", "Ignored; Consul has this flag."),
-            Flag("status", "Show only servers whose status matches this regular expression.", placeholder="regexp"),
+            Flag("segment", "Ignored; Consul has this flag.", kind=Kind.TEXT),
+            Flag(
+                "status",
+                "Show only servers whose status matches this regular expression.",
+                placeholder="regexp",
+                kind=Kind.TEXT,
+            ),
             Flag("wan", "Show names with their datacenter.", takes=Takes.NOTHING),
         ),
         run=_members,

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from caserver.cli.api import API, api_flags, described
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.files import replacing
@@ -240,6 +240,7 @@ COMMANDS = (
                 "out",
                 "Replace the CAs of tls.auto in this file, which may be that of -ca-file. Others stay.",
                 placeholder="path",
+                kind=Kind.WRITE,
             )
         ),
         run=_https_ca,
@@ -256,14 +257,16 @@ COMMANDS = (
         description="Add a server to the running cluster. First start it with -rejoin or join_existing. The command waits until the "
         "server has caught up and votes. It is safe to repeat.",
         usage="[options] NAME",
+        arguments=Kind.TEXT,
         example="caserver operator raft add-peer ca4 -address=10.0.0.4",
         flags=api_flags(
             Flag(
                 "address",
                 "Raft address of the server. The default port is that of the agent.",
                 placeholder="host[:port]",
+                kind=Kind.ADDRESS,
             ),
-            Flag("timeout", "How long to wait. The default is 10m.", placeholder="duration"),
+            Flag("timeout", "How long to wait. The default is 10m.", placeholder="duration", kind=Kind.DURATION),
         ),
         run=_add_peer,
     ),
@@ -279,8 +282,8 @@ COMMANDS = (
         "of the remaining servers must answer. The command is safe to repeat.",
         example="caserver operator raft remove-peer -id=ca3",
         flags=api_flags(
-            Flag("address", "Raft address of the server.", placeholder="address"),
-            Flag("id", "ID of the server, as list-peers shows it."),
+            Flag("address", "Raft address of the server.", placeholder="address", kind=Kind.ADDRESS),
+            Flag("id", "ID of the server, as list-peers shows it.", kind=Kind.WORD),
         ),
         run=_remove_peer,
     ),
@@ -288,7 +291,7 @@ COMMANDS = (
         words="operator raft transfer-leader",
         description="Transfer leadership to another server. The default is the one with the most recent log.",
         example="caserver operator raft transfer-leader -id=ca2",
-        flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.")),
+        flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.", kind=Kind.WORD)),
         run=_transfer_leader,
     ),
 )

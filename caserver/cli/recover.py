@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES, load
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, say
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
@@ -31,6 +31,7 @@ DATA_DIR = Flag(
     "Data directory of the stopped server. The default is that of the configuration.",
     placeholder="path",
     key="data_dir",
+    kind=Kind.WRITE,
 )
 WITHOUT_ACLS = Flag(
     "without-acls",
@@ -211,13 +212,19 @@ COMMANDS = (
         flags=options(
             *SOURCES,
             DATA_DIR,
-            Flag("out", "File to write; it must not exist. The default is NODE.export.", placeholder="path"),
+            Flag(
+                "out",
+                "File to write; it must not exist. The default is NODE.export.",
+                placeholder="path",
+                kind=Kind.WRITE,
+            ),
         ),
         run=_export,
     ),
     Command(
         words="operator recover import",
         usage="-config-file=FILE [-survivor] EXPORT...",
+        arguments=Kind.READ,
         description="Make this stopped server a member of the new list in its configuration. Give the exports of a majority "
         "of the old servers, the same ones on every new server. The most recent state is used.",
         example="caserver operator recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",

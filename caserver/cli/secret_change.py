@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli import places
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.machine import execute
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.output import complain, say
@@ -306,13 +306,14 @@ COMMANDS = (
     Command(
         words="operator keyring change",
         usage="-dir=DIR [options] SSH_DESTINATION...",
+        arguments=Kind.TEXT,
         description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
         "rounds with `keyring set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
         "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
         "Name only machines that you trust: each gets the new secret.",
         example="caserver operator keyring change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
         flags=api_flags(
-            Flag("dir", "Folder that `caserver init` wrote.", placeholder="path"),
+            Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
             Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
             Flag(
                 "force",
@@ -320,7 +321,12 @@ COMMANDS = (
                 takes=Takes.NOTHING,
             ),
             Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
-            Flag("timeout", "How long to wait for each step. The default is 2m.", placeholder="duration"),
+            Flag(
+                "timeout",
+                "How long to wait for each step. The default is 2m.",
+                placeholder="duration",
+                kind=Kind.DURATION,
+            ),
         ),
         run=_change,
     ),
@@ -331,9 +337,19 @@ COMMANDS = (
         f"secret. The command edits {places.SECRET}, and reloads the server. If that refuses, the file is put back.",
         example="caserver operator keyring set -round=1 < new.secret",
         flags=options(
-            Flag("round", "1 adds the secret, 2 makes it the first, 3 drops all others.", placeholder="number"),
-            Flag("beside", "Refuse a server that lacks the key with this ID.", placeholder="key"),
-            Flag("timeout", "How long to wait for the reload. The default is 15s.", placeholder="duration"),
+            Flag(
+                "round",
+                "1 adds the secret, 2 makes it the first, 3 drops all others.",
+                placeholder="number",
+                kind=Kind.NUMBER,
+            ),
+            Flag("beside", "Refuse a server that lacks the key with this ID.", placeholder="key", kind=Kind.WORD),
+            Flag(
+                "timeout",
+                "How long to wait for the reload. The default is 15s.",
+                placeholder="duration",
+                kind=Kind.DURATION,
+            ),
             *SOURCES[:2],
         ),
         run=_set,

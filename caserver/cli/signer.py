@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from caserver.cli.agent import loading
-from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 
 
 def _signer(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -22,6 +22,7 @@ _FILE = Flag(
     "Configuration file (*.hcl or *.json), or a directory of such files.",
     takes=Takes.VALUES,
     placeholder="path",
+    kind=Kind.READ,
 )
 
 COMMANDS = (

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, options
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, options
 from caserver.cli.output import complain, format_flag, say, show, table
 from caserver.common.files import replacing
 from caserver.common.text.text_files import NotAPath
@@ -179,6 +179,7 @@ COMMANDS = (
     Command(
         words="snapshot save",
         usage="[options] FILE",
+        arguments=Kind.WRITE,
         description="Save a snapshot of the whole state. It contains roots, configuration, ledger, tokens and policies, and "
         "is verified before FILE appears. If ACLs are enabled, the command needs a management token.\n\n"
         "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
@@ -190,6 +191,7 @@ COMMANDS = (
     Command(
         words="snapshot inspect",
         usage="[options] FILE",
+        arguments=Kind.READ,
         description="Verify a snapshot file and show its date, trust domain and roots. No server is needed. SealingKey "
         "names the cluster secret that a restore needs, as `caserver operator keyring status` does. For a "
         "snapshot of Consul, it lists what `caserver agent -restore=FILE` takes and what it leaves out.",
@@ -200,6 +202,7 @@ COMMANDS = (
     Command(
         words="snapshot restore",
         usage="[options] FILE",
+        arguments=Kind.READ,
         description="Replace the state of the whole cluster with a snapshot. This includes roots, configuration, ledger, "
         "tokens and policies. Nothing changes if the snapshot is damaged or was saved with an unknown cluster secret. If "
         "ACLs are enabled, the command needs a management token.\n\n"

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path, PurePath
 
 from caserver.cli import places
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError, options
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.installed import Installed
 from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.output import say
@@ -256,6 +256,7 @@ COMMANDS = (
     Command(
         words="uninstall",
         usage="[-dry-run] [-erase] [server] [workload]",
+        arguments=Kind.TEXT,
         description="Stop and remove the unit that `caserver install` has set up. Run it as root. On a machine with a "
         "server and a workload agent, name one or both. Keys, settings and data stay. `caserver install /etc/caserver` "
         "brings the server back, and its former command without -join-file a host.\n\n"

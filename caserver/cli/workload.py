@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import loading
 from caserver.cli.api import API_FLAGS, client_settings
-from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.client.client import variable
 
 if TYPE_CHECKING:
@@ -20,37 +20,50 @@ EXEC_FLAGS = (
         "exec",
         "Command to run after each change of the files, such as 'nginx -s reload'. It is started without a shell.",
         key="exec",
+        kind=Kind.COMMAND,
     ),
     Flag(
         "exec-roots",
         "Command to run in place of -exec when the roots change, for a program that reads them only at its start.",
         key="exec_roots",
+        kind=Kind.COMMAND,
     ),
     Flag(
         "exec-roots-spread",
         "Longest time that -exec-roots waits, such as 3m. The default is 0s.",
         key="exec_roots_spread",
+        kind=Kind.DURATION,
     ),
     Flag(
         "exec-roots-offset",
         "Time of this host within the spread, such as 1m. Give each member of a cluster its own. The default is random.",
         key="exec_roots_offset",
+        kind=Kind.DURATION,
     ),
     Flag(
         "check",
         "Address at which the program accepts TLS, such as 127.0.0.1:8443. The agent looks there whether it has its new files.",
         placeholder="host:port",
         key="check",
+        kind=Kind.ADDRESS,
     ),
 )
 _SERVICE = (
-    Flag("service", "Name of a service that runs on this host. Describe several services in a file."),
-    Flag("out", "Directory for its files: cert.pem, key.pem, roots.pem and combined.pem.", placeholder="path"),
+    Flag(
+        "service", "Name of a service that runs on this host. Describe several services in a file.", kind=Kind.SERVICE
+    ),
+    Flag(
+        "out",
+        "Directory for its files: cert.pem, key.pem, roots.pem and combined.pem.",
+        placeholder="path",
+        kind=Kind.WRITE,
+    ),
     *EXEC_FLAGS,
     Flag(
         "socket",
         "Socket for the SPIFFE Workload API and Envoy's SDS. Only your own user can open it.",
         placeholder="path",
+        kind=Kind.SOCKET,
     ),
     Flag("once", "Get a new certificate, write the files, run the command, and end.", takes=Takes.NOTHING),
 )
@@ -60,19 +73,43 @@ _AGENT = (
         "Configuration file (*.hcl or *.json), or a directory of such files. Flags override it.",
         takes=Takes.VALUES,
         placeholder="path",
+        kind=Kind.READ,
     ),
-    Flag("holder", "Name of this agent in plans, such as that of its node. The default is its address.", key="holder"),
+    Flag(
+        "holder",
+        "Name of this agent in plans, such as that of its node. The default is its address.",
+        key="holder",
+        kind=Kind.WORD,
+    ),
     Flag("log-json", "Write the log as JSON.", takes=Takes.NOTHING, key="log_json"),
-    Flag("log-level", "Log level: trace, debug, info, warn or error. The default is info.", key="log_level"),
-    Flag("metrics-addr", "Address with port for Prometheus. The default is none.", key="metrics_addr"),
-    Flag("trust-domain", "Accept only this trust domain. The default is that of the first leaf.", key="trust_domain"),
+    Flag(
+        "log-level",
+        "Log level: trace, debug, info, warn or error. The default is info.",
+        key="log_level",
+        kind=Kind.WORD,
+    ),
+    Flag(
+        "metrics-addr", "Address with port for Prometheus. The default is none.", key="metrics_addr", kind=Kind.ADDRESS
+    ),
+    Flag(
+        "trust-domain",
+        "Accept only this trust domain. The default is that of the first leaf.",
+        key="trust_domain",
+        kind=Kind.TRUST_DOMAIN,
+    ),
 )
 _API = (
     Flag(
-        "join-file", "File with the join string of `caserver acl join-token create`. Needed once.", placeholder="path"
+        "join-file",
+        "File with the join string of `caserver acl join-token create`. Needed once.",
+        placeholder="path",
+        kind=Kind.READ,
     ),
     Flag(
-        "state-dir", "Directory in which a host that joins keeps its key, servers and certificates.", placeholder="path"
+        "state-dir",
+        "Directory in which a host that joins keeps its key, servers and certificates.",
+        placeholder="path",
+        kind=Kind.WRITE,
     ),
     Flag(
         "http-addr",
@@ -80,6 +117,7 @@ _API = (
         takes=Takes.VALUES,
         placeholder="address",
         key="servers",
+        kind=Kind.ADDRESS,
     ),
     *(each for each in API_FLAGS if each.name not in ("datacenter", "http-addr", "stale")),
 )

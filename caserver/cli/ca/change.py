@@ -13,7 +13,7 @@ from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.follow import follow, holders_of, is_done
 from caserver.cli.ca.holders import say_now
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
@@ -305,7 +305,7 @@ def _root_lines(plan: Mapping[str, Any], *, dry_run: bool) -> list[str]:
 
 
 _FORMAT = format_flag("text", "json")
-_FILE = Flag("config-file", "File with the new configuration, in JSON.", placeholder="file")
+_FILE = Flag("config-file", "File with the new configuration, in JSON.", placeholder="file", kind=Kind.READ)
 _NOW = Flag(
     "now",
     f"Do not warn first, wait for partners, or shorten chains {_SHORTEN_WAIT} s before. Java services may then reject peers for a moment.",
@@ -348,6 +348,7 @@ COMMANDS = (
     Command(
         words="connect ca update",
         usage="[options] <key>=<value>...",
+        arguments=Kind.TEXT,
         description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
         "default. A dot reaches into a table: AuthMethod.Params.secret_id=@FILE. Provider=NAME moves the CA to that "
         "provider, and keeps the settings that all providers share. The change is refused if somebody else changes the "
@@ -376,6 +377,7 @@ COMMANDS = (
                 'Subject that the company requires, as "/C=DE/O=Example/CN=Mesh CA" or "CN=Mesh CA,O=Example,C=DE". '
                 "Without CN, a unique one is added. A CSR that waits keeps its key.",
                 placeholder="name",
+                kind=Kind.TEXT,
             ),
         ),
         run=_csr,
@@ -383,6 +385,7 @@ COMMANDS = (
     Command(
         words="connect ca install-chain",
         usage="[options] <file>...",
+        arguments=Kind.READ,
         description="Sign leaves with the intermediate that your company has made of the CSR. The files also hold every CA "
         "above it and the root, in any order, as PEM, DER or PKCS#7. Below the same root, the trust bundle stays.",
         example="caserver connect ca install-chain -dry-run mesh.crt company.crt",
@@ -406,6 +409,7 @@ COMMANDS = (
     Command(
         words="connect ca distrust",
         usage="[options] [<root>]",
+        arguments=Kind.TEXT,
         description="Erase the compromised key of a root. If it is the active root, as it is without an argument, a new "
         "root replaces it. Proxies trust the old root until you withdraw it.",
         example="caserver connect ca distrust -dry-run",
@@ -415,6 +419,7 @@ COMMANDS = (
     Command(
         words="connect ca withdraw",
         usage="[options] <root>",
+        arguments=Kind.TEXT,
         description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
         "services break. Withdrawing your company's root, or a root that it has cross-signed, gives up the company's root "
         "until every intermediate that the cluster held below it has expired; -dry-run names the date.",

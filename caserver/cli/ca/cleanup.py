@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, Parsed, UsageError
+from caserver.cli.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.output import format_flag, say, show
 
 _PATH = "/v1/connect/ca/cleanup"
@@ -50,6 +50,7 @@ COMMANDS = (
     Command(
         words="connect ca cleanup forget",
         usage="[options] <id>",
+        arguments=Kind.TEXT,
         description="Abandon a cleanup. Use this if the former provider is gone for good: the leader stops trying, and "
         "the command prints the leftovers.",
         example="caserver connect ca cleanup forget 3-5a1f09b2",

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import as_json, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
 from caserver.common.files import replacing
@@ -169,7 +169,7 @@ def _ended(pem: str) -> str:
 
 
 _FORMAT = format_flag("table", "json", "pem")
-_CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placeholder="file")
+_CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placeholder="file", kind=Kind.WRITE)
 
 COMMANDS = (
     Command(
@@ -189,24 +189,38 @@ COMMANDS = (
     Command(
         words="connect ca leaf",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Get the certificate and private key of a service.",
         example="caserver connect ca leaf -cert-out=web.crt -key-out=web.key web",
         flags=api_flags(
             _FORMAT,
             _CERT_OUT,
-            Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file"),
+            Flag(
+                "key-out", "File for the private key; only its owner can read it.", placeholder="file", kind=Kind.WRITE
+            ),
         ),
         run=_leaf,
     ),
     Command(
         words="connect ca sign",
         usage="[options] [FILE]",
+        arguments=Kind.READ,
         description="Sign a certificate signing request. The private key stays where it was created.",
         example="caserver connect ca sign -csr-file=web.csr -cert-out=web.crt",
         flags=api_flags(
-            Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file"),
-            Flag("service", "Service of the leaf. The request then needs no names.", placeholder="name"),
-            Flag("ttl", "Shorter lifetime than the service has: at least 10m.", placeholder="duration"),
+            Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file", kind=Kind.READ),
+            Flag(
+                "service",
+                "Service of the leaf. The request then needs no names.",
+                placeholder="name",
+                kind=Kind.SERVICE,
+            ),
+            Flag(
+                "ttl",
+                "Shorter lifetime than the service has: at least 10m.",
+                placeholder="duration",
+                kind=Kind.DURATION,
+            ),
             _FORMAT,
             _CERT_OUT,
         ),

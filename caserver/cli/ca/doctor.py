@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.client import UnexpectedResponse
@@ -291,15 +291,17 @@ COMMANDS = (
                 "tls",
                 "Check the certificate and the roots of a service. With -cert and -key, also check whether it accepts yours.",
                 placeholder="host:port",
+                kind=Kind.ADDRESS,
             ),
             Flag(
                 "server-name",
                 "Name that clients of -tls ask for (SNI) and verify. The default is the host.",
                 placeholder="name",
+                kind=Kind.HOST,
             ),
-            Flag("cert", "Check the leaf and the chain in this file.", placeholder="file"),
-            Flag("csr", "Check this certificate signing request as the CA does.", placeholder="file"),
-            Flag("key", "Private key that must belong to -cert or -csr.", placeholder="file"),
+            Flag("cert", "Check the leaf and the chain in this file.", placeholder="file", kind=Kind.READ),
+            Flag("csr", "Check this certificate signing request as the CA does.", placeholder="file", kind=Kind.READ),
+            Flag("key", "Private key that must belong to -cert or -csr.", placeholder="file", kind=Kind.READ),
             format_flag("table", "json"),
         ),
         run=_doctor,

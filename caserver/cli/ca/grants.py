@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, UsageError
+from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, escaped, format_flag, show, table, warn
 
@@ -74,12 +74,18 @@ COMMANDS = (
     Command(
         words="connect ca service set",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Grant names or a shorter lifetime to the leaves of a service. Fields without a flag stay as they are. "
         "For the names of one machine, use `caserver acl host update`.",
         example="caserver connect ca service set db -dns=db.example.org -ttl=15m",
         flags=api_flags(
             *name_flags(),
-            Flag("ttl", "Lifetime of the leaves: 10m to LeafCertTTL, or 0 for LeafCertTTL.", placeholder="duration"),
+            Flag(
+                "ttl",
+                "Lifetime of the leaves: 10m to LeafCertTTL, or 0 for LeafCertTTL.",
+                placeholder="duration",
+                kind=Kind.DURATION,
+            ),
             DRY_RUN,
             _FORMAT,
         ),
@@ -88,6 +94,7 @@ COMMANDS = (
     Command(
         words="connect ca service delete",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Take the granted names and lifetime from a service. It still gets leaves.",
         example="caserver connect ca service delete db",
         flags=api_flags(DRY_RUN, _FORMAT),
@@ -102,6 +109,7 @@ COMMANDS = (
     Command(
         words="connect ca renew",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Make the holders of a service take new keys. The former leaves stay valid until they expire; after a "
         "theft, use `caserver connect ca revoke`.",
         example="caserver connect ca renew web",

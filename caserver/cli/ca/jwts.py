@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import format_flag, show, table, warn
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"
@@ -73,6 +73,7 @@ COMMANDS = (
     Command(
         words="connect ca jwt",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Print a JWT-SVID of a service. It needs the permission of a leaf. Whoever has the token can use it "
         "until it expires.",
         example="caserver connect ca jwt -audience=billing web",
@@ -82,8 +83,14 @@ COMMANDS = (
                 "Receiver of the token; required. Several can pose as the service to each other.",
                 Takes.VALUES,
                 "name",
+                kind=Kind.AUDIENCE,
             ),
-            Flag("ttl", "A shorter life than that of the issuer, which is 5m by default.", placeholder="duration"),
+            Flag(
+                "ttl",
+                "A shorter life than that of the issuer, which is 5m by default.",
+                placeholder="duration",
+                kind=Kind.DURATION,
+            ),
             _FORMAT,
         ),
         run=_token,
@@ -94,10 +101,25 @@ COMMANDS = (
         "is sealed on the servers; it is never in Vault or an HSM.",
         example="caserver connect ca jwt-issuer enable -url=https://id.example.org",
         flags=api_flags(
-            Flag("url", f"Issuer URL, under which verifiers reach OIDC discovery; or `{_NONE}`.", placeholder="url"),
-            Flag("ttl", "Life of a token: 10s to 1h; 5m at first.", placeholder="duration"),
-            Flag("algorithm", "ES256 at first, or RS256. A change takes five minutes.", placeholder="name"),
-            Flag("rotation-period", "Time for which a key signs: 1h to 8760h; 24h at first.", placeholder="duration"),
+            Flag(
+                "url",
+                f"Issuer URL, under which verifiers reach OIDC discovery; or `{_NONE}`.",
+                placeholder="url",
+                kind=Kind.URL,
+            ),
+            Flag("ttl", "Life of a token: 10s to 1h; 5m at first.", placeholder="duration", kind=Kind.DURATION),
+            Flag(
+                "algorithm",
+                "ES256 at first, or RS256. A change takes five minutes.",
+                placeholder="name",
+                kind=Kind.WORD,
+            ),
+            Flag(
+                "rotation-period",
+                "Time for which a key signs: 1h to 8760h; 24h at first.",
+                placeholder="duration",
+                kind=Kind.DURATION,
+            ),
             _FORMAT,
         ),
         run=_enable,

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, format_flag, say, show, table, warn
 
 _PARTNERS = "/v1/connect/ca/partners"
@@ -116,7 +116,9 @@ def _text(partners: Iterable[Any]) -> str:
     return table(rows) + errors
 
 
-_SERVICE = Flag("service", f"Service that gets the bundle. Name all, or `{_NONE}`.", Takes.VALUES, "name")
+_SERVICE = Flag(
+    "service", f"Service that gets the bundle. Name all, or `{_NONE}`.", Takes.VALUES, "name", kind=Kind.SERVICE
+)
 
 COMMANDS = (
     Command(
@@ -128,6 +130,7 @@ COMMANDS = (
                 "Host and port at which the partner reaches HTTPS, in place of the servers.",
                 Takes.VALUES,
                 "address",
+                kind=Kind.ADDRESS,
             )
         ),
         run=_string,
@@ -141,23 +144,37 @@ COMMANDS = (
     Command(
         words="connect ca partner add",
         usage="[options] [<partner string> | @<file>]",
+        arguments=Kind.CONTENT,
         description="Let some services accept the identities of another trust domain. Give the string of another caserver, "
         "or the flags of a SPIFFE bundle endpoint or a file. Whoever can change these decides whom the services accept.",
         example="caserver connect ca partner add -service=web @eu.partner",
         flags=api_flags(
             _SERVICE,
-            Flag("trust-domain", "Trust domain of a partner without a string.", Takes.ONE, "name"),
-            Flag("profile", f"Source of its bundle: {', '.join(_PROFILES)}.", Takes.ONE, "name"),
-            Flag("url", "URL of its bundle endpoint.", Takes.ONE, "url"),
+            Flag(
+                "trust-domain", "Trust domain of a partner without a string.", Takes.ONE, "name", kind=Kind.TRUST_DOMAIN
+            ),
+            Flag("profile", f"Source of its bundle: {', '.join(_PROFILES)}.", Takes.ONE, "name", kind=Kind.WORD),
+            Flag("url", "URL of its bundle endpoint.", Takes.ONE, "url", kind=Kind.URL),
             Flag(
                 "bundle",
                 "Its bundle, in JSON or PEM. With https_spiffe, this verifies the first fetch.",
                 Takes.ONE,
                 "file",
+                kind=Kind.READ,
             ),
-            Flag("endpoint-id", "With https_spiffe: the SPIFFE ID of the endpoint's server.", Takes.ONE, "id"),
             Flag(
-                "endpoint-ca", "CAs that verify the endpoint, in place of public ones or a bundle.", Takes.ONE, "file"
+                "endpoint-id",
+                "With https_spiffe: the SPIFFE ID of the endpoint's server.",
+                Takes.ONE,
+                "id",
+                kind=Kind.URL,
+            ),
+            Flag(
+                "endpoint-ca",
+                "CAs that verify the endpoint, in place of public ones or a bundle.",
+                Takes.ONE,
+                "file",
+                kind=Kind.READ,
             ),
             Flag("replace", "Replace the source of a partner. Without -service, its services stay.", Takes.NOTHING),
             _FORMAT,
@@ -167,6 +184,7 @@ COMMANDS = (
     Command(
         words="connect ca partner set",
         usage="[options] <trust domain>",
+        arguments=Kind.TRUST_DOMAIN,
         description="Name the services that get the bundle of a partner. They replace the former ones.",
         example="caserver connect ca partner set -service=web -service=api eu.example.org",
         flags=api_flags(_SERVICE, _FORMAT),
@@ -175,6 +193,7 @@ COMMANDS = (
     Command(
         words="connect ca partner remove",
         usage="[options] <trust domain>",
+        arguments=Kind.TRUST_DOMAIN,
         description="Remove a partner, so that all services refuse its identities. A restore does not bring it back.",
         example="caserver connect ca partner remove eu.example.org",
         flags=api_flags(_FORMAT),

@@ -9,7 +9,7 @@ from math import ceil, inf
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, say_now
-from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Takes, UsageError
+from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say
 from caserver.cli.waiting import pause
 from caserver.common.text.fields import go_duration
@@ -279,14 +279,15 @@ COMMANDS = (
         "with Vault, it stops new leaves, and says when the stolen ones expire. The exit code is 1 while it is unfinished.",
         example="caserver connect ca revoke -host=web-1",
         flags=api_flags(
-            Flag("host", "Name or ID of a stolen host.", takes=Takes.ONE, placeholder="name"),
+            Flag("host", "Name or ID of a stolen host.", takes=Takes.ONE, placeholder="name", kind=Kind.WORD),
             Flag(
                 "service",
                 "Service whose key was copied. Its holders keep working.",
                 takes=Takes.ONE,
                 placeholder="name",
+                kind=Kind.SERVICE,
             ),
-            Flag("accessor-id", "Accessor ID of a stolen token.", takes=Takes.ONE, placeholder="id"),
+            Flag("accessor-id", "Accessor ID of a stolen token.", takes=Takes.ONE, placeholder="id", kind=Kind.WORD),
             Flag(
                 "all", "The keys of the CA were stolen: distrust and withdraw all present roots.", takes=Takes.NOTHING
             ),
@@ -302,6 +303,7 @@ COMMANDS = (
                 "Partner that has got the present output of `partner export` as a file. Repeat it for several.",
                 takes=Takes.VALUES,
                 placeholder="trust-domain",
+                kind=Kind.TRUST_DOMAIN,
             ),
             Flag("leave-root", "With -all: also give up your company's root, or one in Vault.", takes=Takes.NOTHING),
             Flag(
@@ -309,6 +311,7 @@ COMMANDS = (
                 "Least time that services get to load new files before each of the last steps. The default is "
                 f"{SETTLE:g}s, or none if all holders have confirmed the former step.",
                 placeholder="duration",
+                kind=Kind.DURATION,
             ),
             DRY_RUN,
             format_flag("text", "json"),

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import DRY_RUN, Command, Parsed, UsageError
+from caserver.cli.flags import DRY_RUN, Command, Kind, Parsed, UsageError
 from caserver.cli.output import format_flag, show
 
 
@@ -40,6 +40,7 @@ COMMANDS = (
     Command(
         words="connect ca deny",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Deny a service new leaves. Every server deletes the keys of the service from its cache. Leaves that "
         "the service has stay valid until they expire.",
         example="caserver connect ca deny old-web",
@@ -49,6 +50,7 @@ COMMANDS = (
     Command(
         words="connect ca allow",
         usage="[options] <service>",
+        arguments=Kind.SERVICE,
         description="Allow a denied service new leaves again.",
         example="caserver connect ca allow old-web",
         flags=api_flags(DRY_RUN, format_flag("text", "json")),

@@ -12,7 +12,7 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
-from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
 from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
@@ -250,19 +250,26 @@ COMMANDS = (
         "Root and times are those of the newest leaf of a service, or of an old one that may be in use.",
         example="caserver connect ca leaves -expires-within=2h",
         flags=api_flags(
-            Flag("search", "Only services whose name contains this text.", placeholder="text"),
+            Flag("search", "Only services whose name contains this text.", placeholder="text", kind=Kind.TEXT),
             Flag(
                 "root",
                 "Only services that depend on this root: an ID, its beginning, or `former` for all former roots.",
                 placeholder="id",
+                kind=Kind.WORD,
             ),
             Flag(
                 "expires-within",
                 "Only services whose leaf expires within this time.",
                 placeholder="duration",
+                kind=Kind.DURATION,
             ),
-            Flag("offset", "Number of services to skip.", placeholder="number"),
-            Flag("limit", "Number of services to show. The default is 100, the maximum 1000.", placeholder="number"),
+            Flag("offset", "Number of services to skip.", placeholder="number", kind=Kind.NUMBER),
+            Flag(
+                "limit",
+                "Number of services to show. The default is 100, the maximum 1000.",
+                placeholder="number",
+                kind=Kind.NUMBER,
+            ),
             _FORMAT,
         ),
         run=_leaves,
