@@ -8,26 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gzip
 import os
 import ssl
+import zlib
 from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from ipaddress import ip_address, ip_network
+from io import BytesIO
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin, urlsplit
 
+from caserver.common.net.proxy import Proxy
 from caserver.pki import tls
 from caserver.server.acl.auth_methods import is_safe_url
-from caserver.server.config.addresses import is_loopback
 
 if TYPE_CHECKING:
     import aiohttp
 
 TIMEOUT = 5.0  # seconds of a fetch, from the first connection to the last byte
-SET_MAX = 256 * 1024  # bytes
+SET_MAX = 256 * 1024  # bytes, also after unpacking
 REDIRECTS_MAX = 10  # as in Go
 _UNREACHABLE = {errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH}
+_GZIP = b"\x1f\x8b"  # its first bytes
 _REDIRECTS = {301, 302, 303, 307, 308}
 _AT_LOWER_LEVEL = "redirects need cluster level 3; run `caserver operator upgrade finish`, or set JWKSURL to the target"
 
@@ -71,8 +74,10 @@ async def download(
     async with session, asyncio.timeout(timeout):
         for _ in range(REDIRECTS_MAX + 1):
             proxy = None if direct else proxy_for(url, environ)
+            # Through a proxy, aiohttp would compare the name with its final dot.
+            name = _certified_name(url)
             try:
-                async with session.get(url, allow_redirects=False, proxy=proxy) as response:
+                async with session.get(url, allow_redirects=False, proxy=proxy, server_hostname=name) as response:
                     if response.status not in redirects or "Location" not in response.headers:
                         return await _body(response)
             except aiohttp.ClientHttpProxyError as exc:  # its text has the password of the proxy
@@ -91,14 +96,38 @@ async def download(
     raise ValueError(f"there are more than {REDIRECTS_MAX} redirects; set {setting} to the address of the keys")
 
 
+def _certified_name(url: str) -> str | None:
+    """Return the host of a URL without its final dot; None if it has no such dot."""
+    host = urlsplit(url).hostname or ""
+    return host.removesuffix(".") if host.endswith(".") else None
+
+
 async def _body(response: aiohttp.ClientResponse) -> bytes:
     if response.status != HTTPStatus.OK:
         raise ValueError(f"the answer has status {response.status}")
     body = b""
     async for piece in response.content.iter_any():
-        body += piece
-        if len(body) > SET_MAX:
-            raise ValueError(f"the answer has more than {SET_MAX >> 10} KiB")
+        body = _within_limit(body + piece)
+    return _unpacked(body, response.headers.get("Content-Encoding", "").strip().lower())
+
+
+def _unpacked(body: bytes, encoding: str) -> bytes:
+    """Unpack gzip, which object stores send even to a client that has not asked for it.
+
+    Another encoding is mostly a wrong label, such as "utf-8", so the reader of the body decides.
+    """
+    if "gzip" not in encoding or not body.startswith(_GZIP):
+        return body
+    try:
+        with gzip.GzipFile(fileobj=BytesIO(body)) as file:
+            return _within_limit(file.read(SET_MAX + 1))
+    except (OSError, EOFError, zlib.error):
+        raise ValueError("the answer is damaged gzip; store the file again, or serve it uncompressed") from None
+
+
+def _within_limit(body: bytes) -> bytes:
+    if len(body) > SET_MAX:
+        raise ValueError(f"the answer has more than {SET_MAX >> 10} KiB")
     return body
 
 
@@ -122,24 +151,5 @@ def redirected(url: str, location: str, setting: str = "JWKSURL") -> str:
 
 def proxy_for(url: str, environ: Mapping[str, str]) -> str | None:
     """Return the proxy for a URL by `HTTPS_PROXY` and `NO_PROXY`, as in Go; ValueError if it is not usable."""
-    proxy, skipped = (environ.get(name) or environ.get(name.lower(), "") for name in ("HTTPS_PROXY", "NO_PROXY"))
     parts = urlsplit(url)
-    host, port = parts.hostname or "", parts.port or 443
-    if not proxy or is_loopback(host) or any(_covers(each.strip(), host, port) for each in skipped.lower().split(",")):
-        return None
-    proxy = proxy if "://" in proxy else f"http://{proxy}"
-    with suppress(ValueError):
-        parts = urlsplit(proxy)
-        if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
-            return proxy
-    raise ValueError("HTTPS_PROXY is not the address of an HTTP proxy; write http://HOST:PORT")
-
-
-def _covers(entry: str, host: str, port: int) -> bool:
-    """Return whether an entry of `NO_PROXY` names a host. The standard library knows neither networks nor `*.`."""
-    name = entry.removesuffix(f":{port}").strip("[]")
-    with suppress(ValueError):
-        return ip_address(host) in ip_network(name, strict=False)
-    if name.startswith((".", "*.")):
-        return host.endswith(name.removeprefix("*"))
-    return name == "*" or (bool(name) and f".{host}".endswith(f".{name}"))
+    return Proxy.from_environ(environ).url_for(parts.hostname or "", parts.port or 443)

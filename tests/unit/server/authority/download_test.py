@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import gzip
 import ssl
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -14,6 +15,14 @@ import pytest_asyncio
 
 from caserver.server.authority.download import SET_MAX, fetch, proxy_for, redirected
 from tests.testkit.builders.web_certs import WebCA
+
+PACKED = {
+    "/gzip": gzip.compress(b"ke") + gzip.compress(b"ys"),
+    "/mislabelled": b"keys",
+    "/full": gzip.compress(bytes(SET_MAX)),
+    "/swelling": gzip.compress(bytes(SET_MAX + 1)),
+    "/cut": gzip.compress(b"keys")[:-5],
+}
 
 
 @dataclass
@@ -37,7 +46,10 @@ class Site:
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.heads.append((await reader.readuntil(b"\r\n\r\n")).decode())
         path = self.heads[-1].split()[1]
-        if path == "issuer.test:443":
+        if path in PACKED:
+            head = f"Content-Encoding: gzip\r\nContent-Length: {len(PACKED[path])}\r\nConnection: close"
+            writer.write(f"HTTP/1.1 200 OK\r\n{head}\r\n\r\n".encode() + PACKED[path])
+        elif path in ("issuer.test:443", "issuer.test.:443"):
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
             await writer.start_tls(self.context)
             await self._answer(reader, writer)
@@ -72,6 +84,18 @@ async def test_a_fetch_has_limits(site: Site) -> None:
             await fetch(site.http + path, "")
     with pytest.raises(TimeoutError):
         await fetch(f"{site.http}/slow", "", timeout=0.1)
+
+
+async def test_gzip_is_unpacked_within_the_limit(site: Site) -> None:
+    assert await fetch(f"{site.http}/gzip", "") == await fetch(f"{site.http}/mislabelled", "") == b"keys"
+    assert len(await fetch(f"{site.http}/full", "")) == SET_MAX
+    for path, problem in (("/swelling", "more than 256 KiB"), ("/cut", "damaged gzip")):
+        with pytest.raises(ValueError, match=problem):
+            await fetch(site.http + path, "")
+
+
+async def test_the_final_dot_of_a_name_does_not_count_through_a_proxy(site: Site) -> None:
+    assert await fetch("https://issuer.test./keys", site.ca, environ={"HTTPS_PROXY": site.http}) == b"/keys"
 
 
 async def test_a_redirect_is_followed_with_the_same_ca(site: Site) -> None:
@@ -120,6 +144,9 @@ async def test_a_direct_fetch_ignores_the_proxy(site: Site) -> None:
     [
         ("keys.test", "", False),
         ("localhost:4646", "", True),
+        ("localhost.", "", True),
+        ("keys.test.", "keys.test", True),
+        ("keys.test", "other.test keys.test.", True),
         ("keys.test", "*", True),
         ("keys.test", "other.test, KEYS.test", True),
         ("a.keys.test", "keys.test:443", True),
