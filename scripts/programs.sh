@@ -5,6 +5,7 @@ test_packages=(
     binutils:readelf
     chromium:chromium
     curl:curl
+    dbus-daemon:dbus-daemon
     default-jdk-headless:javac
     etcd-client:etcdctl
     etcd-server:etcd
@@ -17,6 +18,9 @@ test_packages=(
     jq:jq
     libc6-dev:/usr/include/stdlib.h
     'libnss-wrapper:/usr/lib/*/libnss_wrapper.so'
+    'libtpm2-pkcs11-1:/usr/lib/*/libtpm2_pkcs11.so.1'
+    'libtss2-tcti-swtpm0:/usr/lib/*/libtss2-tcti-swtpm.so.0'
+    'libtss2-tcti-tabrmd0:/usr/lib/*/libtss2-tcti-tabrmd.so.0'
     mosquitto:mosquitto
     mosquitto-clients:mosquitto_pub
     mount:mount
@@ -28,7 +32,9 @@ test_packages=(
     rpm:rpm
     opensc:pkcs11-tool
     softhsm2:softhsm2-util
+    swtpm:swtpm
     systemd:/usr/lib/systemd/systemd
+    tpm2-abrmd:tpm2-abrmd
     wrk:wrk
     zsh:zsh
 )
@@ -59,6 +65,7 @@ find_missing() { # sets missing_packages, and advice with a line for each way to
     done
     [ ${#missing_packages[@]} -eq 0 ] || lines+=("$(how_to_install "${missing_packages[@]}")")
     [ -x "$cache/consul/usr/bin/consul" ] || lines+=("$PWD/scripts/consul")
+    [ -x "$cache/opencryptoki/usr/sbin/pkcsslotd" ] || lines+=("$PWD/scripts/opencryptoki")
     for entry in "${conda_programs[@]}"; do
         read -r program folder packages <<<"$entry"
         is_present "$program" || lines+=("micromamba create -q -y -p $cache/$folder -c conda-forge $packages")
@@ -81,6 +88,7 @@ get_missing() { # RETRY: with "no", an attempt that has failed is not repeated f
     fi
     if is_present apt-get; then
         scripts/consul >&2 || true
+        scripts/opencryptoki >&2 || true
     fi
     for entry in "${conda_programs[@]}"; do
         read -ra words <<<"$entry"

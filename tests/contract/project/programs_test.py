@@ -35,6 +35,7 @@ echo micromamba >>"$HOME/calls"
 case $8 in kubernetes-*) name=kube-apiserver ;; *) name=${{8%=*}} ;; esac
 [ -z "$OFFLINE" ] && new=$5/bin/$name && {NEW_PROGRAM}""",
     "scripts/consul": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/consul/usr/bin/consul && {NEW_PROGRAM}',
+    "scripts/opencryptoki": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/opencryptoki/usr/sbin/pkcsslotd && {NEW_PROGRAM}',
     "scripts/environment.sh": 'set -euo pipefail; cd "$HOME"; source scripts/packages.sh',
 }
 
@@ -130,7 +131,13 @@ def test_another_user_gets_the_commands(machine: Machine) -> None:
     advice, calls = machine.test("all", USER_ID="1000")
 
     assert not calls
-    assert "    sudo scripts/apt-install chromium nginx\n    scripts/consul\n    micromamba create " in advice
+    commands = (
+        "sudo scripts/apt-install chromium nginx",
+        "scripts/consul",
+        "scripts/opencryptoki",
+        "micromamba create ",
+    )
+    assert "\n".join(f"    {each}" for each in commands) in advice
 
 
 def test_a_machine_without_apt_gets_the_names(machine: Machine) -> None:

@@ -1,4 +1,4 @@
-/* A PKCS#11 module in front of SoftHSM. It counts logins, and fails while a file in $FAULTS says so. */
+/* A PKCS#11 module in front of a real one. It counts logins, and fails while a file in $FAULTS says so. */
 #include <dlfcn.h>
 #include <signal.h>
 #include <stdio.h>
@@ -49,7 +49,7 @@ static number sign(number a, number b, number c, number d, number e) {
 }
 
 number C_GetFunctionList(list **result) {
-    ((number (*)(list **))dlsym(dlopen(SOFTHSM, RTLD_NOW), "C_GetFunctionList"))(&real);
+    ((number (*)(list **))dlsym(dlopen(REAL_MODULE, RTLD_NOW), "C_GetFunctionList"))(&real);
     own = *real;
     own.call[GET_TOKEN_INFO] = token_info;
     own.call[LOGIN] = login;

@@ -1,4 +1,7 @@
-"""Debian's SoftHSM: a token in a directory, and the ways of servers to it. ``pkcs11-tool`` looks into it."""
+"""Debian's SoftHSM: a token in a directory, and the ways of servers to it. ``pkcs11-tool`` looks into it.
+
+``tokens`` has other modules with the same interface.
+"""
 
 import json
 import re
@@ -13,7 +16,7 @@ from caserver.server.providers.pkcs11.process import ModuleProcesses
 from tests.testkit.processes.cluster import Cluster
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
-LABEL, PIN = "mesh", "pin-4711"
+LABEL, PIN, SO_PIN = "mesh", "pin-4711", "so-4711"
 
 
 def require():
@@ -23,22 +26,39 @@ def require():
         pytest.skip("needs the Debian packages softhsm2, opensc and gcc")
 
 
-class SoftHSM:
+class Token:
     """One token, which several servers may share."""
+
+    module: Path
 
     def __init__(self, directory: Path) -> None:
         self.directory = Path(directory)
         self.tokens = self.directory / "tokens"
         self.tokens.mkdir(parents=True)
-        self._environ = {"SOFTHSM2_CONF": str(_configuration(self.directory, self.tokens))}
-        self.run("softhsm2-util", "--init-token", "--free", "--label", LABEL, "--pin", PIN, "--so-pin", "so-4711")
+        self.pin = PIN
+        self.environ: dict[str, str] = {}  # what a process needs to use the module
+
+    def environ_of(self, directory):
+        """Return the variables of a server whose link to the token is in ``directory``."""
+        return self.environ
+
+    def change_pin(self, pin):
+        """Change the PIN in the token only."""
+        self.tool("--change-pin", "--new-pin", pin)
+        self.pin = pin
+
+    def flags(self):
+        """Return what the token says about itself without a login, such as "user PIN count low"."""
+        listed = self.run("pkcs11-tool", "--module", self.module, "--list-token-slots")
+        return re.search(rf"label\s+: {LABEL}\n.*?token flags\s+: ([^\n]*)", listed, re.DOTALL)[1].split(", ")
 
     def run(self, program, *arguments):
         command = [shutil.which(program), *map(str, arguments)]
-        return subprocess.run(command, env=self._environ, check=True, capture_output=True, text=True).stdout
+        return subprocess.run(command, env=self.environ, check=True, capture_output=True, text=True).stdout
 
     def tool(self, *arguments):
-        return self.run("pkcs11-tool", "--module", MODULE, "--token-label", LABEL, "--login", "--pin", PIN, *arguments)
+        login = ("--token-label", LABEL, "--login", "--pin", self.pin)
+        return self.run("pkcs11-tool", "--module", self.module, *login, *arguments)
 
     def labels(self, kind="privkey"):
         return sorted(re.findall(r"^\s+label:\s+(.*)$", self.tool("--list-objects", "--type", kind), re.MULTILINE))
@@ -82,24 +102,38 @@ class SoftHSM:
 
     def access(self, name, *, faulty=False):
         """Return the way of one server to the token. ``faulty`` puts a module in front that obeys ``Access.fault``."""
-        return Access(self.directory / name, self.tokens, self._faulty_module() if faulty else MODULE)
+        return Access(self.directory / name, self, self._faulty_module() if faulty else self.module)
 
     def _faulty_module(self):
         if not (module := self.directory / "faulty.so").exists():
             source = Path(__file__).with_name("faulty_module.c")
-            subprocess.run(["cc", "-shared", "-fPIC", f'-DSOFTHSM="{MODULE}"', "-o", module, source], check=True)
+            subprocess.run(
+                ["cc", "-shared", "-fPIC", f'-DREAL_MODULE="{self.module}"', "-o", module, source], check=True
+            )
         return module
+
+
+class SoftHSM(Token):
+    module = MODULE
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.environ = self.environ_of(self.directory)
+        self.run("softhsm2-util", "--init-token", "--free", "--label", LABEL, "--pin", PIN, "--so-pin", SO_PIN)
+
+    def environ_of(self, directory):
+        return {"SOFTHSM2_CONF": str(_configuration(directory, directory / "tokens"))}
 
 
 class Access:
     """The files with which one server reaches a token."""
 
-    def __init__(self, directory, tokens, module):
+    def __init__(self, directory, token, module):
         directory.mkdir()
-        self.directory, self._tokens = directory, tokens
+        self.directory, self._tokens = directory, token.tokens
         self.settings = DeviceSettings(module, LABEL, directory / "pin")
-        self.settings.pin_file.write_text(f"{PIN}\n")
-        self.environ = {"SOFTHSM2_CONF": str(_configuration(directory, directory / "tokens")), "FAULTS": str(directory)}
+        self.settings.pin_file.write_text(f"{token.pin}\n")
+        self.environ = {**token.environ_of(directory), "FAULTS": str(directory)}
         self.give()
 
     @property
@@ -116,6 +150,7 @@ class Access:
         (self.directory / "tokens").symlink_to(self._tokens)
 
     def take_away(self):
+        """Only SoftHSM notices this."""
         (self.directory / "tokens").unlink()
 
     def fault(self, name, *, is_on=True):
