@@ -158,7 +158,7 @@ def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> N
 def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
     advice, calls = machine.test("all", OFFLINE="yes")
 
-    assert len(advice.splitlines()) == 5
+    assert len(advice.splitlines()) == 6
     assert machine.test("all", OFFLINE="yes") == (advice, [])
     assert machine.test("all", "--fail-on-skip", OFFLINE="yes") == (advice, calls)
     os.utime(machine.home / ".cache/caserver/missing-programs", (0, 0))

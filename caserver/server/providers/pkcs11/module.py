@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, assert_never
 
 import msgspec
@@ -28,6 +29,8 @@ from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKe
 _TEST_MESSAGE = b"caserver tests this key"
 _ORPHAN_AFTER = 10  # seconds beyond the limit of a job; only a child whose server is gone waits that long
 _WRONG_PIN = (pkcs11.PinIncorrect, pkcs11.PinInvalid, pkcs11.PinLenRange)
+# tpm2-pkcs11 refuses a public key that verifies if the private one does not decrypt.
+_NO_PUBLIC_USES = dict.fromkeys((Attribute.ENCRYPT, Attribute.VERIFY, Attribute.WRAP), pkcs11.DEFAULT)
 
 
 class _Problem(Exception):
@@ -65,19 +68,7 @@ class Token:
     def create(self, job: Create) -> Result:
         """Make a key that only signs, and that the token never exports."""
         found = self._objects(ObjectClass.PRIVATE_KEY, _mark(job.label))
-        if not found:
-            is_ec = job.key_type == "ec"
-            curve = {Attribute.EC_PARAMS: encode_named_curve_parameters(f"secp{job.bits}r1")} if is_ec else {}
-            _, key = self._session.generate_keypair(
-                KeyType.EC if is_ec else KeyType.RSA,
-                None if is_ec else job.bits,
-                store=True,
-                capabilities=MechanismFlag.SIGN | MechanismFlag.VERIFY,
-                public_template={**_mark(job.label), **curve},
-                private_template={**_mark(job.label), Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False},
-            )
-            found = [key]
-        described = self._described(found[0], ())
+        described = self._described(found[0] if found else self._generated(job), ())
         if not described.public_key:
             raise _Problem(f"{self._name} does not show the public key of {job.label}")
         return Result(keys=(described,))
@@ -100,6 +91,22 @@ class Token:
             self._signers[wanted] = key, key.key_type == KeyType.EC
         key, is_ec = self._signers[wanted]
         return Result(signature=_signature(key, job.hash_name, job.message, is_ec=is_ec))
+
+    def _generated(self, job: Create) -> Any:
+        """Return a new private key. If the token refuses the template, the public half gets the token's defaults."""
+        is_ec = job.key_type == "ec"
+        curve = {Attribute.EC_PARAMS: encode_named_curve_parameters(f"secp{job.bits}r1")} if is_ec else {}
+        generate = partial(
+            self._session.generate_keypair,
+            KeyType.EC if is_ec else KeyType.RSA,
+            None if is_ec else job.bits,
+            store=True,
+            capabilities=MechanismFlag.SIGN | MechanismFlag.VERIFY,
+            private_template={**_mark(job.label), Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False},
+        )
+        with suppress(PKCS11Error):
+            return generate(public_template={**_mark(job.label), **curve})[1]
+        return generate(public_template={**_mark(job.label), **curve, **_NO_PUBLIC_USES})[1]
 
     def _private_keys(self, label: str) -> list[Any]:
         return self._objects(ObjectClass.PRIVATE_KEY, {Attribute.LABEL: label})
