@@ -10,11 +10,21 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
-from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
+from caserver.client.client import (
+    Answer,
+    Client,
+    ClientError,
+    ClientSettings,
+    ConnectionFailed,
+    NotConnected,
+    UnexpectedResponse,
+)
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.common.net.proxy import Proxy
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, read_authorities
@@ -49,11 +59,29 @@ class Authorities:
             return self.pems
         address, nonce = without_password(settings.address), runtime.entropy.bytes(16).hex()
         anonymous = replace(settings, address=address, https=True, verify=False, token=None, http_auth=None)
-        is_joining = bool(self._fingerprints) and not self.pems
+        client = runtime.client(anonymous)
+        client._has_no_secret = True  # noqa: SLF001 - not offered to programs
         try:
-            answer = call(runtime.client(anonymous), "GET", PATH, query={"nonce": nonce})
+            return self._ask(partial(call, client), settings, known, nonce)
+        except ClientError as exc:
+            if isinstance(exc, NotConnected) or not (through := client._through):  # noqa: SLF001 - as above
+                raise
+            doubt = "" if isinstance(exc, ConnectionFailed) else f"{through}, which may intercept TLS: "
+            try:  # the proxy itself may have answered, and only have been faster than the direct way
+                return self._ask(
+                    partial(call, runtime.client(replace(anonymous, proxy=Proxy()))), settings, known, nonce
+                )
+            except NotConnected:
+                raise NotConnected(f"{doubt}{exc}", exc.remedy) from exc
+
+    def _ask(
+        self, call: Callable[..., Answer], settings: ClientSettings, known: Collection[str], nonce: str
+    ) -> tuple[str, ...]:
+        address, is_joining = without_password(settings.address), bool(self._fingerprints) and not self.pems
+        try:
+            answer = call("GET", PATH, query={"nonce": nonce})
         except ConnectionFailed as exc:  # without the nonce, so that a log can leave out repetitions
-            raise ConnectionFailed(str(exc).replace(f"?nonce={nonce}", ""), exc.remedy) from exc.__cause__
+            raise type(exc)(str(exc).replace(f"?nonce={nonce}", ""), exc.remedy) from exc.__cause__
         except UnexpectedResponse as exc:  # a proxy, an older release, or a busy server
             if not is_joining:
                 return self.pems

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import socket
 import ssl
 import time
 from base64 import b64encode
@@ -21,6 +20,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from caserver.common.net import signs_of_life
 from caserver.common.net.host_port import host_port
+from caserver.common.net.proxy import Proxy
 from caserver.common.net.unix_socket import PATH_MAX
 from caserver.common.net.unix_socket import SCHEME as _UNIX
 from caserver.common.text.fields import Secret
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from http.client import HTTPResponse
 
     from caserver.client.connection import Connection, Kept
+    from caserver.client.tunnel import Route
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 CONNECT_TIMEOUT = 5.0  # seconds
@@ -41,7 +42,7 @@ ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
 _HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
 _KEEPING = (_HTTP_OK, 429)  # answers after which the connection stays; a handshake would add to an overload
-_OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
+_NOT_PASSED = (403, 500, 502, 503, 504)  # statuses of the error pages of proxies
 _RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
@@ -106,6 +107,7 @@ class ClientSettings:
     read_timeout: float = READ_TIMEOUT  # seconds
     http_auth: Secret | None = None  # user:password for a proxy with basic authentication
     ca_pems: tuple[str, ...] = ()  # CAs in PEM; like ca_file, they replace the trust store of the system
+    proxy: Proxy = field(default_factory=lambda: Proxy.from_environ(os.environ))  # if the direct way fails
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> ClientSettings:
@@ -125,6 +127,7 @@ class ClientSettings:
             tls_server_name=variable(environ, "TLS_SERVER_NAME") or None,
             verify=variable(environ, "HTTP_SSL_VERIFY").lower() not in ("0", "f", "false"),
             http_auth=Secret(auth) if (auth := variable(environ, "HTTP_AUTH")) else None,
+            proxy=Proxy.from_environ(environ),
         )
 
 
@@ -168,6 +171,8 @@ class Client:
                 "the token has characters that are not allowed in a header",
                 "give one line of printable ASCII with -token, -token-file, CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE",
             )
+        self._has_no_secret = False  # set by ``Authorities``; then a proxy may carry calls that verify no server
+        self._through = ""  # names the proxy of the last connection
         self._open: set[Connection] = set()
         self._interrupted = False
         self._socket: str | None = None
@@ -330,11 +335,11 @@ class Client:
         files = _tls_files(self._settings) if self._https else None
         once = _idempotency_key(method, idempotency_key)
         key = replace(self._settings, token=None, read_timeout=0), files  # changed files need a new handshake
-        connection = self._connection(key, files)
+        connection = self._connection(key, files, route := self._route())
         response, is_reusable = None, False
         self._open.add(connection)
         try:
-            self._connect(connection, method, target)
+            self._connect(connection, route, method, target)
             headers = _headers(self._settings, once, takes_signs=self._on_sign is not None)
             response = connection.exchange(method, target, body, headers, self._on_sign and partial(self._sign, files))
             answer = _read_body(response, into)
@@ -350,13 +355,31 @@ class Client:
         finally:
             self._release(key, connection, is_reusable=is_reusable)
         if response.status != _HTTP_OK:
-            raise _unexpected(response, answer, is_verified=self._https and self._settings.verify)
+            raise self._refusal(method, target, response, answer)
         return Answer(response.headers, _whole(answer))
+
+    def _refusal(self, method: str, target: str, response: HTTPResponse, body: bytes) -> ClientError:
+        error = _unexpected(response, body, is_verified=self._https and self._settings.verify)
+        if self._through and response.status in _NOT_PASSED and response.headers.get_content_type() == "text/html":
+            # A proxy that intercepts TLS has not reached this server, so the caller should try the next one.
+            return ConnectionFailed(f"{self._shown(method, target)}: {self._through}: {error}")
+        return error
 
     def _target(self, path: str, query: Mapping[str, str] | None) -> str:
         return self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
 
-    def _connection(self, key: object, files: _TLSFiles | None) -> Connection:
+    def _route(self) -> Route:
+        """Return the way for a new connection. A proxy must never be able to read a token or a key."""
+        from caserver.client.tunnel import Route  # noqa: PLC0415 - loads slowly
+
+        obstacle = ""
+        if not self._https:
+            obstacle = "it could read plain HTTP; use the https:// address of the server"
+        elif not (self._settings.verify or self._has_no_secret):
+            obstacle = "it could pose as a server that is not verified; give a CA file instead"
+        return Route(self._settings.proxy, self._host, self._port, obstacle=obstacle)
+
+    def _connection(self, key: object, files: _TLSFiles | None, route: Route) -> Connection:
         """Return the connection that was kept under ``key``, or a new one that is not connected yet."""
         if self._kept and (kept := self._kept.take(key)):
             return kept
@@ -370,6 +393,7 @@ class Client:
             server_name=self._settings.tls_server_name or self._host,
             timeout=CONNECT_TIMEOUT,
             probes=self._settings.read_timeout > PROBED_WITHIN,
+            route=route,
         )
 
     def _may_send_again(self, connection: Connection, failure: Exception, *, has_response: bool) -> bool:
@@ -406,22 +430,17 @@ class Client:
         for connection in tuple(self._open):
             connection.interrupt()
 
-    def _connect(self, connection: Connection, method: str, target: str) -> None:
+    def _connect(self, connection: Connection, route: Route, method: str, target: str) -> None:
         try:
             if connection.sock is None:
                 connection.connect()
-        except ssl.SSLError as exc:
-            remedy = "name the CA that signed the server's certificate with -ca-file or CONSUL_CACERT"
-            remedy += "; with tls.auto, `caserver operator keyring https-ca` on a server prints it"
-            if "mismatch" in _tls_reason(exc):
-                remedy = "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
-            if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
-                remedy = "set the wrong clock right, here or on the server; if both are right, replace its certificate"
-            raise NotConnected(f"{self._shown(method, target)}: {_tls_reason(exc)}", remedy) from exc
         except OSError as exc:
-            network = "tcp" if self._socket is None else "unix"
-            dial = f"dial {network} {self._authority}: {_dial_reason(exc)}{self._port_hint}"
-            raise NotConnected(f"{self._shown(method, target)}: {dial}", _dial_remedy(exc)) from exc
+            from caserver.client.connect_errors import explained  # noqa: PLC0415 - loads slowly
+
+            dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
+            reason, remedy = explained(exc, route, dialed, self._port_hint)
+            raise NotConnected(f"{self._shown(method, target)}: {reason}", remedy) from exc
+        self._through = route.through if route.is_tunnel else ""
         if self._interrupted:
             raise ConnectionFailed(f"{self._shown(method, target)}: interrupted")
         connection.sock.settimeout(self._settings.read_timeout)
@@ -435,7 +454,8 @@ class Client:
                 str(exc) or type(exc).__name__,
                 "is this a plain HTTP address? For HTTPS use https://host:port",
             )
-        return ConnectionFailed(f"{self._shown(method, target)}: {reason}", remedy)
+        through = f"{self._through}: " if self._through else ""
+        return ConnectionFailed(f"{self._shown(method, target)}: {through}{reason}", remedy)
 
     def _shown(self, method: str, target: str) -> str:
         scheme = "https" if self._https else "http"
@@ -541,32 +561,3 @@ def _tls_context(
     if not settings.verify:
         context.verify_mode = ssl.CERT_NONE
     return context
-
-
-def _tls_reason(exc: ssl.SSLError) -> str:
-    if isinstance(exc, ssl.SSLCertVerificationError):
-        if exc.verify_code not in _OUT_OF_DATE:
-            return f"x509: {exc.verify_message}"
-        # Only the day, so that a log can leave out repetitions. OpenSSL reads the clock of the system.
-        today = time.strftime("%Y-%m-%d", time.gmtime())
-        return f"x509: certificate {_OUT_OF_DATE[exc.verify_code]} by the clock of this host, which shows {today}"
-    return f"tls: {exc.reason or exc}"
-
-
-def _dial_reason(exc: OSError) -> str:
-    if isinstance(exc, ConnectionRefusedError):
-        return "connect: connection refused"
-    if isinstance(exc, socket.gaierror):
-        return "no such host"
-    if isinstance(exc, TimeoutError):
-        return "i/o timeout"
-    return f"connect: {(exc.strerror or str(exc)).lower()}"
-
-
-def _dial_remedy(exc: OSError) -> str:
-    if isinstance(exc, socket.gaierror):
-        return "check the address given with -http-addr or CONSUL_HTTP_ADDR"
-    return (
-        "is an agent running there? One that was just started needs a moment, and its log shows errors; "
-        "use -http-addr or CONSUL_HTTP_ADDR for another address"
-    )

@@ -11,9 +11,13 @@ from functools import partial
 from math import inf
 from typing import Any, BinaryIO
 
+from caserver.client.tunnel import Route
+from caserver.common.net.proxy import Proxy
+
 # The kernel asks a silent server every 10 s whether it is still there, so a long blocking query does not wait for a dead one.
 _PROBES = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
 PROBED_WITHIN = 40.0  # seconds; with a shorter timeout for answers, the probes would only be traffic
+_MISMATCH = 62  # OpenSSL's code for a certificate without the wanted name
 _PIECE = 64 << 10  # bytes; files are copied in such pieces
 
 
@@ -42,7 +46,7 @@ class Response(http.client.HTTPResponse):
 
 
 class Connection(http.client.HTTPConnection):
-    """A connection over TCP or a Unix socket, with or without TLS."""
+    """A connection over TCP, a tunnel or a Unix socket, with or without TLS."""
 
     def __init__(
         self,
@@ -54,37 +58,56 @@ class Connection(http.client.HTTPConnection):
         server_name: str,
         timeout: float,
         probes: bool = True,
+        route: Route | None = None,
     ) -> None:
         super().__init__(host, port, timeout=timeout)
+        self._route = route or Route(Proxy(), self.host, self.port, obstacle="")
+        self._timeout = timeout
         self._socket_path = socket_path
         self._tls = tls
-        self._server_name = server_name
+        self._given_name, self._server_name = server_name, server_name.removesuffix(".")
         self._probes = probes
         self._is_interrupted = False
         self.calls = 0
 
     def connect(self) -> None:
         """Connect; OSError if that is impossible. After ``interrupt`` it may return without a handshake."""
+        try:
+            self._open()
+        except ssl.SSLCertVerificationError as exc:
+            if exc.verify_code != _MISMATCH or self._server_name == self._given_name:
+                raise
+            self._server_name = self._given_name  # a certificate should have no final dot, but some do
+            self._open()
+
+    def _open(self) -> None:
         if self._socket_path is None:
-            super().connect()
-            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, self._probes)
-            for option, value in _PROBES.items():
-                self.sock.setsockopt(socket.IPPROTO_TCP, option, value)
+            self._route.open(self._timeout, self._over_tcp)
         else:
             self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             self.sock.settimeout(self.timeout)
             self.sock.connect(self._socket_path)
-        if self._tls is not None:
-            # The handshake comes after the assignment, so that ``interrupt`` finds the socket.
-            self.sock = self._tls.wrap_socket(
-                self.sock, server_hostname=self._server_name, do_handshake_on_connect=False
-            )
-            try:
-                if not self._is_interrupted:
-                    self.sock.do_handshake()
-            except OSError:
-                if not self._is_interrupted:
-                    raise
+            self._shake_hands()
+
+    def _over_tcp(self, connected: socket.socket) -> None:
+        self.sock = connected
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, self._probes)
+        for option, value in {socket.TCP_NODELAY: 1, **_PROBES}.items():
+            connected.setsockopt(socket.IPPROTO_TCP, option, value)
+        self._shake_hands()
+
+    def _shake_hands(self) -> None:
+        if self._tls is None:
+            return
+        # The handshake comes after the assignment, so that ``interrupt`` finds the socket.
+        self.sock = self._tls.wrap_socket(self.sock, server_hostname=self._server_name, do_handshake_on_connect=False)
+        try:
+            if not self._is_interrupted:
+                self.sock.do_handshake()
+        except OSError:
+            if not self._is_interrupted:
+                self.sock.close()
+                raise
 
     def interrupt(self) -> None:
         """End the connection while another thread reads from it. That thread still closes it."""

@@ -71,7 +71,8 @@ class Probe:
                     plain.sendall(_SSL_REQUEST)
                     if plain.recv(1) != b"S":
                         raise ConnectionResetError("the server refuses the TLS request of PostgreSQL")
-                connection = context.wrap_socket(plain, server_hostname=server_name, do_handshake_on_connect=False)
+                name = server_name.removesuffix(".")  # a server that chooses its certificate by name knows no dot
+                connection = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
         except OSError as exc:
             return Handshake(error=exc)
         with connection:

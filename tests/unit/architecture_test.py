@@ -88,6 +88,9 @@ CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_co
 AMBIENT_OWNERS = {
     "caserver.cli.waiting",  # commands take its function as an argument, so tests pass their own
     "caserver.client.client",  # small commands must not load the environment with its certificate library
+    "caserver.client.condition",
+    "caserver.client.connect_errors",  # shows the day of the clock that OpenSSL reads
+    "caserver.client.tunnel",  # opens real sockets, which the simulator replaces
     "caserver.client.runtime",  # services without an event loop use it
     "caserver.client.workload_api",
     "caserver.common.environment",

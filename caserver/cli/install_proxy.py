@@ -1,0 +1,32 @@
+"""Gives the unit of the workload agent the proxy that ``install`` needed. A unit does not see the variables of a shell."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from caserver.cli.places import UNITS
+
+if TYPE_CHECKING:
+    from caserver.cli.machine import Machine
+    from caserver.common.net.proxy import Proxy
+
+
+def plan_proxy(machine: Machine, proxy: Proxy) -> None:
+    """Plan the variables of the unit, if the join went through the proxy now or in an earlier run.
+
+    A host that needs no proxy gets none, because the commands of ``exec`` inherit the variables.
+    """
+    from caserver.client.tunnel import was_needed  # noqa: PLC0415 - loads slowly
+
+    folder = f"{UNITS}/{machine.unit}.service.d"
+    variables = f"{folder}/proxy.env"  # every user can read Environment= of a unit, and so its password
+    if not (proxy.url and (was_needed() or machine.at(variables).exists())):
+        return
+    text = f"HTTPS_PROXY={_quoted(proxy.url)}\nNO_PROXY={_quoted(proxy.no_proxy)}\n"
+    machine.file(variables, text, 0o600, shown="(HTTPS_PROXY and NO_PROXY of this shell)")
+    machine.file(f"{folder}/proxy.conf", f"[Service]\nEnvironmentFile=-{variables}\n")
+
+
+def _quoted(value: str) -> str:
+    return '"' + re.sub(r'["\\$`]', r"\\\g<0>", value) + '"'
