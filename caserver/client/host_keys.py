@@ -11,6 +11,7 @@ import glob
 import hashlib
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -24,6 +25,7 @@ from caserver.errors import InvalidConfig
 from caserver.pki.keys import load_private_key, pkcs8_pem
 
 _PENDING = ".caserver-pending"
+_LABEL = "Key for the join token with the hash"
 
 
 @dataclass(frozen=True)
@@ -54,7 +56,7 @@ def new_key(key_file: Path, join_token: str, entropy: Entropy) -> StoredKey:
     """Create a pending key beside ``key_file``."""
     name, pem = _name(join_token), pkcs8_pem(entropy.private_key("ec", 256)).reveal()
     file = key_file.with_name(f"{key_file.name}.{name}-{entropy.bytes(4).hex()}{_PENDING}")
-    made = _parsed(file, Secret(f"Key for the join token with the hash {name}\n{pem}"))
+    made = _parsed(file, Secret(f"{_LABEL} {name}\n{pem}"))
     _write(file, made)
     return made
 
@@ -112,10 +114,17 @@ def _parsed(file: Path, text: Secret) -> StoredKey:
     return StoredKey(file, text, key)
 
 
+def _is_host_key(path: Path, data: bytes) -> bool:
+    """Former releases wrote no label. Such a key looks like any other, so only its usual name shows that it is ours."""
+    if data.startswith(_LABEL.encode()):
+        return True
+    return path.name == "host.key" and any(pkcs8_pem(each.key).reveal().encode() == data for each in usable_keys(path))
+
+
 def _write(path: Path, stored: StoredKey) -> None:
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with replacing(path) as file:
+        with replacing(path, is_own=partial(_is_host_key, path)) as file:
             file.write(stored.text.reveal().encode())
     except OSError as exc:
         raise ClientError(

@@ -14,6 +14,8 @@ from caserver.client.model.bundles import Bundles
 from caserver.common.files import read_regular, replacing
 from caserver.common.text.fields import Secret
 
+_BEGINNING = b'{"version":0,"bundle":'
+
 _log = logging.getLogger("caserver.client")
 
 
@@ -36,7 +38,12 @@ def write_state(path: Path, identities: Identities) -> None:
         stored["bundles"] = bundles
     data = msgspec.json.encode(stored, enc_hook=Secret.reveal)
     with contextlib.suppress(OSError):
-        if read_regular(path, own=True) == data:
+        if path.is_char_device() or read_regular(path, own=True) == data:  # /dev/null: the user wants no file
             return
-    with replacing(path) as file:
+    with replacing(path, is_own=_is_state) as file:
         file.write(data)
+
+
+def _is_state(data: bytes) -> bool:
+    """Whether a file begins as the state file of every release does. It may be cut off."""
+    return _BEGINNING.startswith(data[: len(_BEGINNING)])

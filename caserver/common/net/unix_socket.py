@@ -48,7 +48,7 @@ def bound(where: UnixSocket) -> tuple[socket.socket, Inode]:
         listening.listen(_BACKLOG)  # before this call, connections are refused
     except OSError:
         listening.close()
-        if made:
+        if made and where.path.is_socket():  # not a file that has replaced it
             where.path.unlink(missing_ok=True)
         raise
     return listening, inode

@@ -10,45 +10,57 @@ exchanges it. The other names are links through ``current``:
 A reader of two files may see two versions, unless it resolves ``current`` once or reads ``combined.pem``.
 
 The agent is often root, and a service may own its directory. So links and other files that are found there must not lead the
-agent to the files of others, or block it.
+agent to the files of others, or block it. ``ownership`` decides which files the agent may replace.
 """
 
 from __future__ import annotations
 
 import contextlib
-import hashlib
+import errno
 import os
 import shutil
-from collections.abc import Collection, Iterator, Mapping
+import stat
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, pkcs12
+from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
 
 from caserver.client.foreign_files import FEDERATED, NO_ROOT, foreign_files
 from caserver.client.leaf import Foreign, Leaf, TrustBundle, read_leaf
-from caserver.common.files import read_regular
+from caserver.common.files import make_room, read_regular, set_aside
 from caserver.common.text.fields import Secret
+from caserver.host.workload.ownership import (
+    CERT,
+    COMBINED,
+    KEY,
+    KEYSTORE,
+    PREFIX,
+    ROOTS,
+    TRUSTSTORE,
+    VERSION,
+    foreign_names,
+    issued_files,
+    keystores,
+    version_name,
+    written_files,
+)
 from caserver.host.workload.password import read_password
 from caserver.host.workload.settings import Workload
 from caserver.pki.certificates import read_all
-from caserver.pki.keys import load_private_key
 
-CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
-KEYSTORE, TRUSTSTORE = "keystore.p12", "truststore.p12"
 _NAMES = (CERT, KEY, ROOTS, COMBINED, KEYSTORE, TRUSTSTORE, FEDERATED)
 _PUBLIC = frozenset({CERT, ROOTS, TRUSTSTORE, FEDERATED})
 _PUBLIC_MODE = 0o644
 _FORMER_MAX = 128  # files of former partners that stay
 _CURRENT = "current"
-_PREFIX = ".caserver-"  # of the names of versions
-_LINK = f"{_PREFIX}link"
-_DRAFT = f"{_PREFIX}draft"  # a version until it is complete
-_APPLIED = f"{_PREFIX}applied"  # a link to the version for which the command has succeeded
+_LINK = f"{PREFIX}link"
+_DRAFT = f"{PREFIX}draft"  # a version until it is complete
+_REMOVED = f"{PREFIX}removed"  # a version while it is deleted
+_APPLIED = f"{PREFIX}applied"  # a link to the version for which the command has succeeded
 # A link that names the first and the last version with other roots since ``exec_roots`` succeeded, and its value then.
-_ROOTS_CHANGED, _ROOTS_APPLIED = f"{_PREFIX}roots-changed", f"{_PREFIX}roots-applied"
-_REVISION = f"{_PREFIX}revision"  # a link that names the revision of the roots, for comparison with the state file
+_ROOTS_CHANGED, _ROOTS_APPLIED = f"{PREFIX}roots-changed", f"{PREFIX}roots-applied"
+_REVISION = f"{PREFIX}revision"  # a link that names the revision of the roots, for comparison with the state file
 
 
 def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
@@ -138,10 +150,13 @@ def write_files(
     version, linked = _version(workload, password, texts), _linked(texts, password)
     with opened(directory) as top:
         if (former := _target(top, _CURRENT)) != version or not _holds(directory / version, texts, password):
-            keystores = {} if password is None else _keystores(leaf, bundle, password)
-            _remove_versions(top, in_use)  # first, because they may have filled the disk
-            shutil.rmtree(_DRAFT, ignore_errors=True, dir_fd=top)
-            _write_version(top, _DRAFT, workload, texts | keystores)
+            stores = {} if password is None else keystores(leaf, bundle, password)
+            for name in _unused_versions(top, in_use):  # first, because they may have filled the disk
+                with contextlib.suppress(OSError):
+                    _remove_version(top, name, password, (bundle, *foreign))
+            for name in (_DRAFT, _REMOVED):
+                shutil.rmtree(name, ignore_errors=True, dir_fd=top)
+            _write_version(top, _DRAFT, workload, texts | stores)
             written = _written_roots(directory / _CURRENT / ROOTS), read_foreign(workload)
             if (former or workload.roots_command) and written != (set(bundle.roots), foreign):
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
@@ -149,33 +164,86 @@ def write_files(
             _link(top, _REVISION, revision or "-")  # after a crash, the files must not look older than they are
             with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
                 os.unlink(_APPLIED, dir_fd=top)
-            shutil.rmtree(version, ignore_errors=True, dir_fd=top)
+            with contextlib.suppress(FileNotFoundError):
+                _remove_version(top, version, password, (bundle, *foreign))
             os.rename(_DRAFT, version, src_dir_fd=top, dst_dir_fd=top)
+            if not VERSION.fullmatch(Path(former).name):
+                _free(top, _CURRENT)
             _link(top, _CURRENT, version)
         elif revision not in ("", _target(top, _REVISION)):
             with contextlib.suppress(OSError):  # the files are right
                 _link(top, _REVISION, revision)
-        for name in _NAMES:
-            is_wanted, is_there = name in linked, _target(top, name) == f"{_CURRENT}/{name}"
-            if is_wanted and not is_there:
-                _link(top, name, f"{_CURRENT}/{name}")
-            elif is_there and not is_wanted:
-                os.unlink(name, dir_fd=top)
+        _link_names(top, linked, bundle)
     return version
+
+
+def _link_names(top: int, wanted: Collection[str], bundle: TrustBundle) -> None:
+    """Let the wanted names lead through ``current``, and remove the other links that do."""
+    present = {name for name in _NAMES if _target(top, name) == f"{_CURRENT}/{name}"}
+    missing = [name for name in _NAMES if name in wanted and name not in present]
+    issued = issued_files(_at(top), bundle) if missing else set()  # before the first change: a key needs its leaf
+    for name in missing:
+        if name not in issued:
+            _free(top, name)
+        _link(top, name, f"{_CURRENT}/{name}")
+    for name in present.difference(wanted):
+        os.unlink(name, dir_fd=top)
+
+
+def _free(top: int, name: str) -> None:
+    """Set aside whatever has a name that the agent needs."""
+    path = _at(top) / name
+    set_aside(path) if path.is_dir() else make_room(path, lambda _: False)
+
+
+def _at(descriptor: int) -> Path:
+    return Path(f"/proc/self/fd/{descriptor}")
 
 
 def remove_versions(workload: Workload, in_use: Collection[str]) -> None:
     """Remove all versions but the newest one and those ``in_use``, as far as that is possible."""
     if workload.directory is not None:
         with contextlib.suppress(OSError), opened(workload.directory) as top:
-            _remove_versions(top, in_use)
+            password, found = keystore_password(workload)[0], read_files(workload)
+            bundles = (found[1], *read_foreign(workload)) if found else ()
+            for name in _unused_versions(top, in_use):
+                _remove_version(top, name, password, bundles)
 
 
-def _remove_versions(top: int, in_use: Collection[str]) -> None:
+def _unused_versions(top: int, in_use: Collection[str]) -> list[str]:
     kept = {Path(_target(top, _CURRENT)).name, *in_use}
-    for name in os.listdir(top):
-        if name.startswith(_PREFIX) and name not in kept:
-            shutil.rmtree(name, ignore_errors=True, dir_fd=top)
+    return [name for name in os.listdir(top) if VERSION.fullmatch(name) and name not in kept]
+
+
+def _remove_version(top: int, name: str, password: bytes | None, bundles: Sequence[TrustBundle]) -> None:
+    """Delete the files of a version that the agent wrote. If others remain, set the directory aside."""
+    try:
+        version = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=top)
+    except NotADirectoryError:
+        _free(top, name)
+        return
+    try:
+        own, others = written_files(_at(version), name, password, bundles)
+        if others:
+            _delete(version, own)
+            set_aside(_at(top) / name, name=_CURRENT)
+        else:  # after a crash, half a version would prove nothing
+            shutil.rmtree(_REMOVED, ignore_errors=True, dir_fd=top)
+            os.rename(name, _REMOVED, src_dir_fd=top, dst_dir_fd=top)
+            shutil.rmtree(_REMOVED, ignore_errors=True, dir_fd=top)
+    finally:
+        os.close(version)
+
+
+def _delete(version: int, names: Collection[str]) -> None:
+    """Delete files of a version, without following a link."""
+    for each in names:
+        folder, _, last = each.rpartition("/")
+        inner = os.open(folder or ".", os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=version)
+        try:
+            os.unlink(last, dir_fd=inner)
+        finally:
+            os.close(inner)
 
 
 def is_applied(directory: Path, version: str) -> bool:
@@ -216,15 +284,7 @@ def _written_roots(file: Path) -> set[bytes]:
 
 
 def _version(workload: Workload, password: bytes | None, texts: Mapping[str, bytes]) -> str:
-    """Return the name of the version with this content, owner and mode. It hides the password, because it depends on the key."""
-    content = repr(
-        (workload.user, workload.group, workload.key_mode, password, *texts.values(), *_foreign_names(texts))
-    )
-    return _PREFIX + hashlib.sha256(content.encode()).hexdigest()[:16]
-
-
-def _foreign_names(texts: Mapping[str, bytes]) -> list[str]:
-    return [name for name in texts if name.startswith(f"{FEDERATED}/")]
+    return version_name((workload.user, workload.group, workload.key_mode), password, texts)
 
 
 def _linked(texts: Mapping[str, bytes], password: bytes | None) -> set[str]:
@@ -260,7 +320,7 @@ def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) ->
     try:
         for name in () if password is None else (KEYSTORE, TRUSTSTORE):
             _check_keystore(read_regular(version / name), password)
-        is_exact = len(foreign_files(version)) <= len(_foreign_names(texts))
+        is_exact = len(foreign_files(version)) <= len(foreign_names(texts))
         return is_exact and all(read_regular(version / name) == text for name, text in texts.items())
     except (OSError, ValueError):
         return False
@@ -275,26 +335,11 @@ def _mode(name: str, workload: Workload) -> int:
     return _PUBLIC_MODE if name.partition("/")[0] in _PUBLIC else workload.key_mode
 
 
-def _keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, bytes]:
-    """Return key and certificates, and the roots, as Java reads them."""
-    protection = BestAvailableEncryption(password)
-    name, key = leaf.service.encode(), load_private_key(leaf.key, trusted=True)
-    first, *rest = map(x509.load_der_x509_certificate, leaf.chain)
-    roots = [
-        pkcs12.PKCS12Certificate(x509.load_der_x509_certificate(each), f"root {number}".encode())
-        for number, each in enumerate(bundle.roots, 1)
-    ]
-    return {
-        KEYSTORE: pkcs12.serialize_key_and_certificates(name, key, first, rest, protection),
-        TRUSTSTORE: pkcs12.serialize_java_truststore(roots, protection),
-    }
-
-
 def _write_version(top: int, name: str, workload: Workload, texts: Mapping[str, bytes]) -> None:
     """Create the directory of a version."""
     with contextlib.ExitStack() as stack:
         folders = {"": stack.enter_context(_created(top, name))}
-        if _foreign_names(texts):
+        if foreign_names(texts):
             folders[FEDERATED] = stack.enter_context(_created(folders[""], FEDERATED))
         written = [*folders.values()]
         for each, text in texts.items():
@@ -344,6 +389,17 @@ def _link(top: int, name: str, target: str) -> None:
     os.rename(draft, name, src_dir_fd=top, dst_dir_fd=top)
 
 
+def _no_directory(parent: int, name: str, *, is_safe: bool) -> OSError:
+    path = _at(parent).resolve() / name
+    if is_safe or not stat.S_ISLNK(os.lstat(name, dir_fd=parent).st_mode):
+        return NotADirectoryError(errno.ENOTDIR, f"{path} is not a directory; give another path")
+    return NotADirectoryError(
+        errno.ENOTDIR,
+        f"{path} is a link in the directory of another user, who could lead the agent to any file with it, so the agent "
+        "does not follow it; give the path to which it leads",
+    )
+
+
 @contextlib.contextmanager
 def opened(directory: Path) -> Iterator[int]:
     """Open a directory, and create it if necessary; OSError if it is reached by a link in the directory of another user."""
@@ -358,6 +414,8 @@ def opened(directory: Path) -> Iterator[int]:
                 with contextlib.suppress(FileExistsError):  # another service has the same parent
                     os.mkdir(name, dir_fd=at)
                 inner = os.open(name, flags | os.O_NOFOLLOW, dir_fd=at)
+            except NotADirectoryError as exc:
+                raise _no_directory(at, name, is_safe=is_safe) from exc
             os.close(at)
             at = inner
         yield at

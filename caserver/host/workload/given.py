@@ -6,6 +6,7 @@ would turn such a program into a confirmed one.
 
 from __future__ import annotations
 
+import glob
 import hashlib
 from collections.abc import Sequence
 from contextlib import suppress
@@ -42,7 +43,7 @@ def delete_unused(settings: Settings) -> None:
     found = {path for each in settings.workloads for path in given_files(each, None)}
     with suppress(OSError):  # as in ``write_given``
         if (state_file := settings.state_file) is not None:
-            found |= {each for each in state_file.parent.iterdir() if each.name.startswith(state_file.name + _CHECKED)}
+            found |= {*state_file.parent.glob(glob.escape(state_file.name + _CHECKED) + "[0-9a-f]" * 16)}
     for unused in found.difference(*(given_files(each, state_file) for each in settings.workloads if each.check)):
         with suppress(OSError):
             unused.unlink()

@@ -179,11 +179,19 @@ def _locked(state_dir: Path) -> Iterator[None]:
 
 def _write(state_dir: Path, joined: _Joined, key: StoredKey | None = None) -> None:
     """A full disk fails before the key changes. After a crash between both files, the next join finds the new key."""
-    with replacing(state_dir / _JOINED) as file:
+    with replacing(state_dir / _JOINED, is_own=_is_joined) as file:
         file.write(msgspec.json.format(msgspec.json.encode(joined)) + b"\n")
         file.flush()
         if key is not None:
             adopt(state_dir / KEY_FILE, key)
+
+
+def _is_joined(data: bytes) -> bool:
+    try:
+        msgspec.json.decode(data, type=_Joined)
+    except ValueError:
+        return False
+    return True
 
 
 def _read(state_dir: Path, *, repair: bool = False) -> _Joined | None:

@@ -15,7 +15,7 @@ import msgspec
 import structlog
 
 from caserver.common.environment import Clock, Workers, wait_at_most, within
-from caserver.common.files import read_regular, replacing
+from caserver.common.files import make_room, read_regular, replacing
 from caserver.common.net.unix_socket import Inode, UnixSocket
 from caserver.host.workload.attestation import ServedSocket, Source, of_everyone, of_users
 from caserver.host.workload.delivery import CHECK
@@ -154,6 +154,7 @@ def _read_note(socket: Path) -> set[Use]:
 def _write_note(socket: Path, uses: set[Use]) -> None:
     with opened(socket.parent) as directory:  # a service may have replaced its directory by a link
         note = Path(f"/proc/self/fd/{directory}", _note_of(socket).name)
+        make_room(note, lambda data: data.startswith(b'[["'))
         if not uses:
             note.unlink(missing_ok=True)
             return

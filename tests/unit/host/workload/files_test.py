@@ -106,7 +106,7 @@ def test_the_newest_version_stays_behind_a_link_that_somebody_made_absolute(web,
     assert read_files(web) == identity(host)
 
 
-def test_files_of_another_tool_are_replaced(web: Workload, host: Host) -> None:
+def test_files_of_another_tool_are_set_aside(web: Workload, host: Host) -> None:
     assert web.directory is not None
     web.directory.mkdir(parents=True)
     (web.directory / "cert.pem").write_text("old")
@@ -115,6 +115,7 @@ def test_files_of_another_tool_are_replaced(web: Workload, host: Host) -> None:
 
     assert (web.directory / "cert.pem").read_text() == identity(host)[0].chain_pem
     assert (web.directory / "notes.txt").read_text() == "mine"
+    assert (web.directory / "cert.pem.kept-1").read_text() == "old"
 
 
 @pytest.mark.parametrize("damage", ["missing", "garbage", "other key", "other service"])
