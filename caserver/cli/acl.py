@@ -15,9 +15,10 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
-from caserver.cli.output import format_flag, say, show
+from caserver.cli.out_files import output_file
+from caserver.cli.output import complain, format_flag, say, show
+from caserver.cli.token_files import is_superseded, token_with_secret
 from caserver.client import UnexpectedResponse
-from caserver.common.files import replacing
 from caserver.common.text.text_files import Unreadable, read_text
 
 _UUID_LENGTH = 36
@@ -35,7 +36,7 @@ class ACL:
     """Calls to ``/v1/acl``, and the output of one command."""
 
     def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
-        self.parsed = parsed
+        self.parsed, self._environ = parsed, environ
         self._api = API(parsed, environ)
 
     def call(self, failure: str, method: str, *path: str, document: Document | None = None) -> Any:
@@ -97,9 +98,44 @@ class ACL:
         raise CommandFailed(f"{failure}: No such policy with name {name}")
 
     def delete(self, kind: str, name: str) -> None:
-        """Delete the object of a kind, such as ``auth method``, by its ID or name."""
+        """Delete the object of a kind, such as ``auth method``, by its ID or name.
+
+        A missing object is only a warning, because scripts repeat a deletion.
+        """
+        is_missing = self._is_missing(kind, name)
+        if is_missing and kind == "token":
+            self._refuse_secret(name)
         self.call(f'Error deleting {kind} "{name}"', "DELETE", kind.replace(" ", "-"), name)
-        say(f'{kind.capitalize()} "{name}" deleted successfully')
+        if is_missing:
+            listing = f"caserver acl {kind.replace(' ', '-')} list"
+            complain(f'Warning: there is no {kind} "{name}", so nothing was deleted; check it with `{listing}`')
+        else:
+            say(f'{kind.capitalize()} "{name}" deleted successfully')
+
+    def _is_missing(self, kind: str, name: str) -> bool:
+        """Whether the servers lack an object. After any other failure, the deletion reports the reason."""
+        try:
+            if kind == "host":  # no route reads one host
+                return all(each.get("ID") != name.lower() for each in self.call("", "GET", "hosts"))
+            self.call("", "GET", kind.replace(" ", "-"), name)
+        except CommandFailed as exc:
+            cause = exc.__cause__
+            return isinstance(cause, UnexpectedResponse) and (
+                cause.status == HTTPStatus.NOT_FOUND or "ACL not found" in cause.text
+            )
+        return False
+
+    def _refuse_secret(self, given: str) -> None:
+        """CommandFailed if ``given`` is the secret of a token, which the deletion would not touch."""
+        try:
+            token = token_with_secret(self.parsed, self._environ, given)
+        except CommandFailed:
+            return
+        if token is not None:
+            command = f"caserver acl token delete -id={token.get('AccessorID')}"
+            raise CommandFailed(
+                f"Nothing was deleted: this is the secret of a token, not its accessor ID. Run: {command}"
+            )
 
     def show(self, document: Any, as_text: Callable[[Any, bool], str], *, done: str = "") -> None:
         """Print a document; text output begins with the line ``done``."""
@@ -119,7 +155,7 @@ class ACL:
         try:
             if path.is_symlink() or (path.exists() and not path.is_file()):
                 raise CommandFailed(f"{failure}: not a regular file. Nothing was created")
-            with replacing(path) as file:
+            with output_file(path, lambda data: self._may_replace(path, created or {}, data)) as file:
                 created = request()
                 file.write(f"{created[secrets[0]]}\n".encode())
         except OSError as exc:
@@ -128,6 +164,17 @@ class ACL:
             self.show(created, as_text)
             raise CommandFailed(f"{failure}: {exc.strerror}. Copy the secret from the output") from exc
         return self.show({name: value for name, value in created.items() if name not in secrets}, as_text)
+
+    def _may_replace(self, path: Path, created: Document, data: bytes) -> bool:
+        """Whether a new token or join string may replace the content of a file."""
+        from caserver.common.join_string import parse_join  # noqa: PLC0415 - few commands need it
+
+        if "Join" not in created:
+            return is_superseded(self.parsed, self._environ, path, created, data)
+        try:
+            return bool(parse_join(data.decode())) and len(data.split()) == 1
+        except ValueError:
+            return False
 
 
 # Layout

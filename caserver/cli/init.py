@@ -349,7 +349,7 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     if len(present.peers) == 1 and not parsed.texts("config-file"):
         # With only its own block, an empty first server would create a second CA.
         text = read_text(Path(source)).replace("join_existing", "# join_existing")
-        with replacing(Path(source)) as file:
+        with replacing(Path(source).resolve()) as file:
             file.write(f"{text}\n# Added servers.\n{_blocks(config)}{_JOIN}\n".encode())
         say(f"Appended the new servers to {source}. If it is installed, copy that end to {present.node_name}, too.")
     for each in present.peers.values():

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from functools import partial
 from pathlib import Path
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
+from caserver.cli.out_files import output_file
 from caserver.cli.output import complain
-from caserver.common.files import replacing
+from caserver.cli.token_files import is_superseded
 from caserver.common.text import untrusted_json
 from caserver.common.text.text_files import Unreadable, read_text
 
@@ -40,7 +42,7 @@ def _log_in(parsed: Parsed, environ: Mapping[str, str]) -> None:
     path = Path(sink)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with replacing(path) as file:
+        with output_file(path, partial(is_superseded, parsed, environ, path, answer.json())) as file:
             file.write(str(answer.json()["SecretID"]).encode())
     except OSError as exc:
         raise CommandFailed(f"Error writing the token to {sink}: {exc}") from exc

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
@@ -10,9 +11,9 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.out_files import output_file
 from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
 from caserver.client import ClientError, UnexpectedResponse
-from caserver.common.files import replacing
 from caserver.common.text.fields import ROOT_ID_SHOWN, go_duration
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
@@ -147,11 +148,15 @@ def save_https_ca(out: str, found: Sequence[str]) -> int:
         if "PRIVATE KEY" in text or (path.exists() and not path.is_file()):
             raise CommandFailed(f'Cannot write -out="{out}": it is not a file with certificates alone')
         others = [each for each in certificates(text) if not is_of_a_cluster(each)] if text.strip() else []
-        with replacing(path, mode=0o644) as file:
+        with output_file(path, _has_only_certificates, mode=0o644) as file:
             file.write("".join((*others, *found)).encode())
     except (OSError, ValueError) as exc:
         raise CommandFailed(f'Cannot write -out="{out}": {getattr(exc, "strerror", exc)}') from exc
     return len(others)
+
+
+def _has_only_certificates(data: bytes) -> bool:
+    return not re.sub(rb"-----BEGIN CERTIFICATE-----[\w\s+/=]*-----END CERTIFICATE-----", b"", data).strip()
 
 
 def following(parsed: Parsed, environ: Mapping[str, str]) -> API:

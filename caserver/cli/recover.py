@@ -53,7 +53,7 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
         with opened_disk(directory) as disk:
             exported = export(disk, CAStateMachine(), keys.storage)
         file = Path(parsed.text("out") or f"{exported.node}.export")
-        if file.exists():
+        if os.path.lexists(file):
             raise CommandFailed(f"Nothing was exported: {file} exists; move it, or name another file with -out")
         with replacing(file) as opened:
             opened.write(exported.encode(keys.storage.for_file(EXPORT)))

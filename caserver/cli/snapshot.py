@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import json
+import zlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, options
+from caserver.cli.out_files import is_stream, output_file
 from caserver.cli.output import complain, format_flag, say, show, table
-from caserver.common.files import replacing
 from caserver.common.text.text_files import NotAPath
 from caserver.errors import InvalidArchive
-from caserver.server.node.unpacking import open_snapshot
+from caserver.server.node.unpacking import BLOCK, META, open_snapshot
 
 if TYPE_CHECKING:
     from caserver.server.imports.consul.records import Records
@@ -28,15 +30,27 @@ def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     target = _file(parsed)
     try:
-        with replacing(target) as file:
+        with output_file(target, lambda former: _is_same_kind(former, meta)) as file:
             answer = API(parsed, environ).call("Error saving snapshot", "GET", "/v1/snapshot", into=file)
             file.seek(0)
-            read_meta(file)
+            meta = read_meta(file)
     except InvalidArchive as exc:
         raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
     except OSError as exc:
         raise CommandFailed(f"Error writing snapshot file: {exc.filename or target}: {exc.strerror}") from exc
-    say(f"Saved and verified snapshot to index {answer.headers.get('X-Consul-Index', '')}")
+    tell = complain if is_stream(target) else say  # standard output may have the snapshot
+    tell(f"Saved and verified snapshot to index {answer.headers.get('X-Consul-Index', '')}")
+
+
+def _is_same_kind(former: bytes, new: Meta) -> bool:
+    """Whether a file begins as a snapshot of the same program. One of Consul may be the only way back from a migration."""
+    try:
+        head = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16).decompress(former, 1 << 16)
+        meta = json.loads(head[BLOCK:].partition(b"\0")[0])
+    except (zlib.error, ValueError, RecursionError):
+        return False
+    is_snapshot = head.startswith(f"{META}\0".encode()) and isinstance(meta, dict) and "ConfigurationIndex" in meta
+    return is_snapshot and bool(meta.get("Seal")) == bool(new.seal)
 
 
 def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
@@ -12,9 +13,10 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.out_files import is_marked, mark, output_file
 from caserver.cli.output import as_json, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
-from caserver.common.files import replacing
+from caserver.common.files import DRAFT, read_regular
 from caserver.common.text import pem
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import InvalidConfig
@@ -111,18 +113,40 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
     """Write the certificate and key to files if the flags name any, and print the leaf."""
     document = answer.json()
     certificate, key = _ended(document.get("CertPEM", "")), _ended(document.get("PrivateKeyPEM", ""))
-    _protect_key(parsed.text("cert-out"))
-    try:
-        for flag, text, mode in (("cert-out", certificate, 0o644), ("key-out", key, 0o600)):
-            if name := parsed.text(flag):
-                with replacing(Path(name), mode=mode) as file:
-                    file.write(text.encode())
-    except OSError as exc:
-        raise CommandFailed(f"Error writing {exc.filename}: {exc.strerror}") from exc
+    _write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
     if parsed.text("format") == "pem":
         say(certificate + key)
     else:
         show(parsed, document, lambda _: _leaf_table(document, answer))
+
+
+def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> None:
+    """Write the named files, or none of them. One name for both gets the certificate and the key."""
+    if not (cert_out or key_out):
+        return
+    from caserver.client.leaf_files import is_leaf_file  # noqa: PLC0415 - loads the certificate library
+
+    if cert_out and key_out and os.path.realpath(cert_out) == os.path.realpath(key_out):
+        cert_out, key = "", certificate + key
+    _protect_key(cert_out)
+    leaves = [certificate]
+    with suppress(OSError):  # the former leaf shows that the former key is its own
+        leaves += [read_regular(Path(cert_out).resolve())] if Path(cert_out).is_file() else []
+
+    def is_own_key(data: bytes) -> bool:
+        return is_marked(Path(key_out), data) or is_leaf_file(data, leaves)
+
+    try:
+        with ExitStack() as files:
+            if key_out:
+                file = files.enter_context(output_file(Path(key_out), is_own_key))
+                file.write(key)
+                mark(file, key)
+            if cert_out:
+                files.enter_context(output_file(Path(cert_out), is_leaf_file, mode=0o644)).write(certificate)
+    except OSError as exc:
+        name = str(exc.filename2 or exc.filename or key_out or cert_out).removesuffix(DRAFT)
+        raise CommandFailed(f"Error writing {name}: {exc.strerror}") from exc
 
 
 def _protect_key(name: str) -> None:

@@ -218,7 +218,11 @@ def test_tokens_can_be_cloned_and_deleted(session: Session) -> None:
 
     session.run("token", "delete", f"-id={ACCESSOR}", answers=(True,))
     assert session.out == f'Token "{ACCESSOR}" deleted successfully\n'
-    assert session.targets == [f"PUT /v1/acl/token/{ACCESSOR}/clone", f"DELETE /v1/acl/token/{ACCESSOR}"]
+    assert session.targets == [
+        f"PUT /v1/acl/token/{ACCESSOR}/clone",
+        f"GET /v1/acl/token/{ACCESSOR}",
+        f"DELETE /v1/acl/token/{ACCESSOR}",
+    ]
 
 
 def test_tokens_are_listed_without_secrets(session: Session) -> None:

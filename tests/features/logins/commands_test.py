@@ -183,7 +183,7 @@ def test_deletions_say_what_is_gone(session: Session) -> None:
     assert session.out == 'Auth method "c2" deleted successfully\n'
     session.run("binding-rule", "delete", f"-id={RULE_ID}", answers=(True,))
     assert session.out == f'Binding rule "{RULE_ID}" deleted successfully\n'
-    session.run("host", "delete", "-id=1111", answers=([HOST], True))
+    session.run("host", "delete", "-id=1111", answers=([HOST], [HOST], True))
     assert session.out == f'Host "{HOST["ID"]}" deleted successfully\n'
 
 
@@ -227,7 +227,8 @@ def test_a_login_replaces_the_file_for_the_token(session: Session, files: Files)
     (files.path / "link").symlink_to("target")
 
     for sink in ("sink", "sink", "no/dir/sink", "link"):
-        assert files.login(session.server.address, sink=sink, more=("-meta=pod=web=1",)) == (0, "")
+        code, err = files.login(session.server.address, sink=sink, more=("-meta=pod=web=1",))
+        assert (code, "aside as link.kept-1" in err if sink == "link" else err == "") == (0, True)
         written = files.path / sink
         assert (written.read_text(), written.stat().st_mode & 0o777) == ("s3cret", 0o600)
     assert not (files.path / "link").is_symlink()

@@ -1,0 +1,129 @@
+"""Flags for output replace their own kind of output, and set everything else aside. A real leader answers."""
+
+import os
+import re
+import uuid
+
+import pytest
+
+from caserver.cli.out_files import is_marked
+from tests.contract.acl_world import MASTER
+from tests.features.hosts import commands_test as hosts_test
+from tests.testkit.builders import mesh
+from tests.testkit.keys import key_pem
+
+world, run = hosts_test.world, hosts_test.run
+ROOT_KEY, ROOT = key_pem("ec-256"), mesh.root("ec-256")
+TOKEN = "acl token create -service-identity=web"
+
+
+def kept(directory):
+    return {each.name: each.read_text() for each in directory.glob("*.kept-*")}
+
+
+async def test_a_leaf_replaces_a_leaf_and_its_key_also_after_a_script_has_joined_them(run, tmp_path):
+    certificate, key = tmp_path / "crt", tmp_path / "key"
+    for service in ("web", "db", "api"):
+        assert "Warning" not in await run(f"connect ca leaf -cert-out={certificate} -key-out={key} {service}")
+        text = key.read_text()
+        key.unlink()  # as an earlier release wrote it, without a mark
+        key.write_text(text)
+        certificate.write_text(certificate.read_text() + (text if service == "db" else ""))
+
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["crt", "key"]
+
+
+async def test_a_key_without_its_certificate_is_replaced_while_it_is_unchanged(run, tmp_path):
+    key = tmp_path / "key"
+    for service in ("web", "db"):
+        await run(f"connect ca leaf -key-out={key} {service}")
+    has_marks = is_marked(key, key.read_bytes())  # depends on the file system
+    key.write_text(ROOT_KEY)
+    await run(f"connect ca leaf -key-out={key} web")
+
+    assert kept(tmp_path)[f"key.kept-{1 if has_marks else 2}"] == ROOT_KEY
+
+
+async def test_no_output_replaces_a_root_key_a_secret_or_a_token(run, tmp_path):
+    commands = (
+        f"connect ca leaf -cert-out={tmp_path}/crt -key-out={{}} web",
+        "snapshot save {}",
+        TOKEN + " -out={}",
+    )
+    texts = (ROOT_KEY, ROOT + ROOT_KEY, "c2VjcmV0IG9mIHRoZSBjbHVzdGVyIGluIGJhc2U2NC4=\n", f"{MASTER}\n")
+    (tmp_path / "crt").write_text(ROOT + ROOT_KEY)
+    for number, command in enumerate(commands):
+        for count, text in enumerate(texts, 1):
+            (file := tmp_path / str(number)).write_text(text)
+            assert f"Warning: set {file} aside as {number}.kept-{count}" in await run(command.format(file))
+            assert kept(tmp_path)[f"{number}.kept-{count}"] == text
+
+    assert kept(tmp_path)["crt.kept-1"] == ROOT + ROOT_KEY
+
+
+@pytest.mark.parametrize("command", ["snapshot save ", f"{TOKEN} -out="])
+async def test_a_repeated_command_replaces_its_output(run, tmp_path, command):
+    (file := tmp_path / "out").touch()  # as mktemp leaves it
+    await run(f"{command}{file}")
+    first = file.read_bytes()
+    await run("acl policy create -name=change")
+    await run(f"{command}{file}")
+
+    assert (file.read_bytes() != first, [*tmp_path.iterdir()]) == (True, [file])
+
+
+async def test_a_token_replaces_an_ended_one_but_none_that_has_another_purpose(run, tmp_path):
+    unknown = f"{uuid.uuid4()}\n"
+    for name in ("token", "admin.token"):  # that of another cluster
+        (tmp_path / name).write_text(unknown)
+        await run(f"{TOKEN} -out={tmp_path / name}")
+    live = (tmp_path / "token").read_text()
+    await run(f"acl token create -service-identity=db -out={tmp_path}/token")
+
+    assert kept(tmp_path) == {"admin.token.kept-1": unknown, "token.kept-1": live}
+    assert "stays valid until" in await run(f"acl token create -service-identity=db -out={tmp_path}/token")
+
+
+async def test_one_file_for_both_gets_certificate_and_key(run, tmp_path):
+    for service in ("web", "db"):
+        await run(f"connect ca leaf -cert-out={tmp_path}/pem -key-out={tmp_path}/pem {service}")
+
+    assert re.fullmatch(r"(?s)-----BEGIN CERT.*PRIVATE KEY-----\n", (tmp_path / "pem").read_text())
+    assert ((tmp_path / "pem").stat().st_mode & 0o777, kept(tmp_path)) == (0o600, {})
+
+
+async def test_a_key_that_cannot_be_written_keeps_the_former_certificate(run, tmp_path):
+    await run(f"connect ca leaf -cert-out={tmp_path}/crt web")
+    before = (tmp_path / "crt").read_text()
+
+    said = await run(f"connect ca leaf -cert-out={tmp_path}/crt -key-out={tmp_path}/none/key db", 1)
+
+    assert (f"Error writing {tmp_path}/none/key: No such" in said, (tmp_path / "crt").read_text()) == (True, before)
+
+
+async def test_descriptors_and_pipes_get_the_output_and_stay(run, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    with (
+        (tmp_path / "log").open("w") as log,
+        os.fdopen(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)) as pipe,
+    ):
+        print("before", file=log, flush=True)
+        (tmp_path / "stdout").symlink_to(f"/proc/self/fd/{log.fileno()}")  # as /dev/stdout
+        await run(f"connect ca leaf -cert-out={tmp_path}/stdout -key-out={tmp_path}/pipe web")
+        print("after", file=log)
+        assert "PRIVATE KEY" in pipe.read()
+
+    assert re.fullmatch(r"(?s)before\n-----BEGIN CERT.*-----\nafter\n", (tmp_path / "log").read_text())
+    assert ((tmp_path / "stdout").is_symlink(), (tmp_path / "pipe").is_fifo()) == (True, True)
+
+
+async def test_a_deletion_never_claims_what_it_has_not_done(run, tmp_path):
+    accessor = re.search(r"AccessorID: +(\S+)", await run(f"{TOKEN} -out={tmp_path}/token"))[1]
+    secret = (tmp_path / "token").read_text().strip()
+
+    refusal = await run(f"acl token delete -id={secret}", 1)
+    assert (f"-id={accessor}" in refusal, secret in refusal) == (True, False)
+    assert "deleted successfully" in await run(f"acl token delete -id={accessor}")
+    for words in ("token", "policy", "binding-rule", "host", "auth-method"):
+        said = await run(f"acl {words} delete -{'name' if words == 'auth-method' else 'id'}={accessor}")
+        assert ("nothing was deleted" in said, "successfully" in said) == (True, False), words
