@@ -5,48 +5,45 @@ from __future__ import annotations
 import difflib
 import sys
 import textwrap
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
+from caserver.common.text import values
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
+from caserver.common.text.values import Kind as Kind  # noqa: PLC0414 - commands declare it with their flags
 
 _WIDTH = 74
-_ONLY_FLAGS = "[options]"
+_ONLY_FLAGS = ("[options]", "")  # as the usage
 # Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
-_HARMLESS = {"get-config", "info", "keygen", "list", "list-peers", "members", "read", "reload", "roots", "status"}
+_HARMLESS = {
+    "get-config",
+    "info",
+    "keygen",
+    "list",
+    "list-peers",
+    "members",
+    "read",
+    "reload",
+    "roots",
+    "status",
+    "version",
+}
+_FOR_SEVERAL: Mapping[Kind | None, str] = {
+    Kind.SERVICE: "run the command once for each service; a workload agent takes several from -config-file",
+    Kind.COMMAND: "for several commands, write sh -c 'FIRST && SECOND'",
+}
 
 
 class Takes(Enum):
     """Number of values that a flag takes."""
 
-    VALUE = auto()
+    VALUE = auto()  # of two values the last one counts, with a warning
     VALUES = auto()  # the flag may be repeated
     ONE = auto()  # a second value is an error, because to ignore the first one would do harm
     NOTHING = auto()  # a switch; also accepts =true and =false
-
-
-class Kind(Enum):
-    """What a value is. This decides how it is read, so every flag with a value declares it."""
-
-    TEXT = auto()  # taken as it is
-    SECRET = auto()  # like TEXT, but no message repeats it
-    CONTENT = auto()  # the text itself, @FILE, or - for standard input
-    WORD = auto()  # a name or an ID
-    NUMBER = auto()
-    DURATION = auto()
-    READ = auto()  # path of a file or directory to read
-    WRITE = auto()  # path of a file or directory to write
-    SOCKET = auto()  # path of a socket to listen at
-    COMMAND = auto()  # a program with its arguments
-    SERVICE = auto()
-    IDENTITY = auto()  # SERVICE or SERVICE:DATACENTER,DATACENTER
-    TRUST_DOMAIN = auto()
-    AUDIENCE = auto()
-    HOST = auto()  # a DNS name
-    ADDRESS = auto()  # of a host, perhaps with port and scheme
-    URL = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,11 +73,13 @@ class CommandFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Parsed:
-    """A parsed command line."""
+    """A parsed command line. Its values were read according to their kinds."""
 
     given: Mapping[str, str | list[str] | bool] = field(default_factory=dict, repr=False)  # may hold a token
     arguments: Sequence[str] = ()
     help_wanted: bool = False
+    warnings: Sequence[str] = ()
+    overridden: Sequence[Flag] = ()  # flags of which a later value has replaced an earlier one
 
     def text(self, name: str) -> str:
         """Return the value of a flag; empty if it is missing."""
@@ -106,8 +105,9 @@ class Command:
     run: Callable[[Parsed, Mapping[str, str]], int | None]  # parsed flags, environment -> exit code; None is 0
     example: str = ""  # empty: the command without arguments
     flags: Sequence[tuple[str, Sequence[Flag]]] = ()  # titled groups
-    usage: str = _ONLY_FLAGS  # arguments after the words
+    usage: str = "[options]"  # arguments after the words
     arguments: Kind | None = None  # None only if the usage names none
+    keeps_running: Callable[[Parsed], bool] = lambda _: False  # whether it runs as a daemon
 
     @property
     def summary(self) -> str:
@@ -115,14 +115,31 @@ class Command:
         return self.description.partition(". ")[0].removesuffix(".")
 
     def parse(self, arguments: Sequence[str]) -> Parsed:
-        """Parse the words after the command; UsageError with Go's message, or for arguments that the usage does not name."""
+        """Parse and read the words after the command, and print warnings; UsageError, with Go's message where it has one."""
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
-        if parsed.arguments and self.usage == _ONLY_FLAGS:  # perhaps a flag without its dash: `rotate dry-run`
+        warnings = [*parsed.warnings, *(self._overridden(each, parsed) for each in parsed.overridden)]
+        if parsed.arguments and self.usage in _ONLY_FLAGS:  # perhaps a flag without its dash: `rotate dry-run`
             fault = f"unexpected argument {_quoted(parsed.arguments[0])}; flags begin with a dash"
             if self.words.split()[-1] not in _HARMLESS and set(parsed.arguments) != {"true"}:  # as in `-local true`
                 raise UsageError(fault)
-            sys.stderr.write(f"Warning: ignored the {printable(fault)}\n")
-        return parsed
+            warnings.append(f"ignored the {fault}")
+        with _reading("argument", warnings) as warn:
+            read = [values.read(self.arguments, each, warn) for each in parsed.arguments]
+        for each in dict.fromkeys(warnings):
+            sys.stderr.write(f"Warning: {printable(each)}\n")
+        return replace(parsed, arguments=read)
+
+    def _overridden(self, flag: Flag, parsed: Parsed) -> str:
+        """Return the warning for a flag with two values: wrapper scripts override their defaults in this way.
+
+        UsageError if the flag names the object of the command, because exit code 0 would then claim both. A daemon claims
+        nothing, and to refuse its start after an upgrade would let certificates expire.
+        """
+        is_deleted = self.words.endswith(" delete") and flag.kind is Kind.WORD and flag.name != "datacenter"
+        remedy = _FOR_SEVERAL.get(flag.kind, "run the command once for each" if is_deleted else "")
+        if remedy and parsed.text(flag.name) and not self.keeps_running(parsed):
+            raise UsageError(f"-{flag.name} may be given only once; {remedy}")
+        return f"-{flag.name} is given more than once, and only the last value counts" + (remedy and f"; {remedy}")
 
     def help(self) -> str:
         """Return the text of ``-h``."""
@@ -140,10 +157,17 @@ def options(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
     return [("Options", flags)] if flags else []
 
 
+@dataclass(slots=True)
+class _Found:
+    given: dict[str, str | list[str] | bool] = field(default_factory=dict, repr=False)
+    warnings: list[str] = field(default_factory=list)
+    overridden: list[Flag] = field(default_factory=list)
+
+
 def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
     """Separate flags from other arguments; after ``--`` there are no flags."""
     known = {flag.name: flag for flag in flags}
-    given: dict[str, str | list[str] | bool] = {flag.name: flag.choices[0] for flag in flags if flag.choices}
+    found = _Found()
     rest: list[str] = []
     waiting = list(arguments)
     while waiting:
@@ -161,28 +185,42 @@ def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
         if flag is None:
             raise UsageError(_unknown(word, name, known))
         if flag.takes is Takes.NOTHING:
-            given[name] = _boolean(name, value) if equals else True
+            found.given[name] = _boolean(name, value) if equals else True
             continue
         if not equals:
             if not waiting:
                 raise UsageError(f"flag needs an argument: -{name}")
             value = waiting.pop(0)
-        _add(given, flag, value)
-    return Parsed(given, rest)
+        _add(found, flag, value)
+    defaults = {flag.name: flag.choices[0] for flag in flags if flag.choices}
+    return Parsed({**defaults, **found.given}, rest, warnings=found.warnings, overridden=found.overridden)
 
 
-def _add(given: dict[str, str | list[str] | bool], flag: Flag, value: str) -> None:
+def _add(found: _Found, flag: Flag, value: str) -> None:
     _check_path(flag, value)
-    if flag.takes is Takes.ONE and flag.name in given:
+    if flag.takes is Takes.ONE and flag.name in found.given:
         raise UsageError(f"-{flag.name} may be given only once")
     if flag.choices and value not in flag.choices:
         raise UsageError(f'invalid value "{value}" for -{flag.name}: use {" or ".join(flag.choices)}')
-    if flag.takes is not Takes.VALUES:
-        given[flag.name] = value
-        return
-    values = given.setdefault(flag.list_of or flag.name, [])
-    if isinstance(values, list):
-        values.append(value)
+    with _reading(f"-{flag.name}", found.warnings) as warn:
+        if flag.takes is Takes.VALUES:
+            listed = found.given.setdefault(flag.list_of or flag.name, [])
+            if isinstance(listed, list):
+                listed.extend(values.read_list(flag.kind, value, warn))
+            return
+        value = values.read(flag.kind, value, warn)
+    if found.given.get(flag.name) not in (None, "", value):
+        found.overridden.append(flag)
+    found.given[flag.name] = value
+
+
+@contextmanager
+def _reading(name: str, warnings: list[str]) -> Iterator[values.Warn]:
+    """Put ``name`` in front of the warnings and the error of a reader."""
+    try:
+        yield lambda text: warnings.append(f"{name}: {text}")
+    except values.Misread as exc:
+        raise UsageError(f"{name}: {exc}") from None
 
 
 def _quoted(word: str) -> str:

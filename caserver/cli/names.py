@@ -22,9 +22,7 @@ def given_names(parsed: Parsed) -> dict[str, object]:
     """Return the members of a request for the flags that were given."""
     found: dict[str, object] = {}
     for flag, member in _MEMBERS.items():
-        names = [
-            _NONE if each.lower() == _NONE else each.strip() for text in parsed.texts(flag) for each in text.split(",")
-        ]
+        names = [_NONE if each.lower() == _NONE else each for each in parsed.texts(flag)]
         if "" in names:  # perhaps an empty variable of a script
             raise UsageError(f"-{flag} has an empty value; to remove all, give -{flag}={_NONE}")
         if names != [_NONE] and any(each.rpartition("=")[2].lower() == _NONE for each in names):

@@ -165,5 +165,6 @@ COMMANDS = (
         example="caserver workload -join-file=web.join -state-dir=/var/lib/caserver-workload -service=web -out=/etc/nginx/tls",
         flags=(("For one service", _SERVICE), ("Options", _AGENT), ("Servers of the certificate authority", _API)),
         run=_workload,
+        keeps_running=lambda parsed: not parsed.switch("once"),
     ),
 )

@@ -1,7 +1,8 @@
 """Merge the sources of settings: files, environment variables, flags, then ``-hcl`` texts. The last one wins.
 
 Tables merge key by key, and lists that forbid something add up; any other value is replaced. Every value keeps its
-origin (file and line, variable or flag), so that messages can name it. This module does not know the meaning of any key.
+origin (file and line, variable or flag), so that messages can name it. The name of a key tells the kind of its
+value, such as a path for ``*_file``, so each value is read like the flag of that kind.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ from msgspec import Struct, field
 from caserver.common.settings import document
 from caserver.common.settings.document import DIRECTORY, KeyPath, begins_with_directory
 from caserver.common.settings.paths import closed_directory
+from caserver.common.text import values
 from caserver.common.text.fields import Fault, fold, nearest
 from caserver.common.text.quoting import last_argument
+from caserver.common.text.values import Kind
 
 PREFIX = "CASERVER_"
 # Read by the client commands, not by the agent.
@@ -34,6 +37,13 @@ _SECRETS = ("cluster_secret", "encrypt", "private_key", "token", "secret_id", "p
 _SECRET_KEYS = frozenset(map(fold, _SECRETS))
 # Kubernetes sets such variables in every container if a Service is called "caserver".
 _SERVICE_LINK = re.compile(r"(^|_)(SERVICE_(HOST|PORT)(_\w+)?|PORT(_\d+_(TCP|UDP)\w*)?)$")
+_KINDS = (  # by the end of a dotted key
+    (re.compile(r"(^|[._])(file|dir|directory|module)$|(^|\.)ca_path$"), Kind.WRITE),
+    (re.compile(r"(^|\.)socket$"), Kind.SOCKET),
+    (re.compile(r"(^|\.)trust_domain$"), Kind.TRUST_DOMAIN),
+    (re.compile(r"[._](names|hosts)$"), Kind.HOST),
+    (re.compile(r"_addr$|^servers$|^addresses\.\w+$"), Kind.ADDRESS),
+)
 
 
 class Keys(Struct, frozen=True):
@@ -73,6 +83,8 @@ class Settings(Struct):
         is_open = ".".join(path[:-1]) in self.keys.open_tables
         if is_open:
             self._respell(table, path, origin(path))
+        elif not any(".".join(path).startswith(f"{each}.") for each in self.keys.open_tables):
+            value = self._read(".".join(path), value, origin(path))
         if is_open or ".".join(path) in self.keys.lists:
             value = self._after(table.get(path[-1]), value, path, origin(path))
         table[path[-1]] = value
@@ -80,11 +92,25 @@ class Settings(Struct):
 
     def located(self, fault: Fault) -> Fault:
         """Return ``fault`` with the origin of the value in front of the key."""
-        path = tuple(fault.field.partition("[")[0].split("."))
-        for length in range(len(path), 0, -1):
-            if path[:length] in self.origins:
-                return replace(fault, field=f"{self.origins[path[:length]]}: {fault.field}")
-        return fault
+        key = fault.field.partition("[")[0] + "."  # the label of a block may have dots, too
+        found = [path for path in self.origins if key.startswith(".".join(path) + ".")]
+        return replace(fault, field=f"{self.origins[max(found, key=len)]}: {fault.field}") if found else fault
+
+    def _read(self, key: str, value: object, origin: str) -> object:
+        """Return a value in its plain spelling. One that cannot be read stays: its own check refuses it, if it has one."""
+
+        def warn(text: str) -> None:
+            self.warnings.append(f"{origin}: {key}: {text}")
+
+        kind = next((kind for pattern, kind in _KINDS if pattern.search(key)), None)
+        try:
+            if key in self.keys.lists and (given := _items(value)):
+                found = [each for text in given for each in values.read_list(kind or Kind.WORD, text, warn)]
+                return found[0] if isinstance(value, str) and len(found) == 1 else found
+            return values.read(kind, value, warn) if isinstance(value, str) else value
+        except values.Misread as exc:
+            warn(str(exc))
+            return value
 
     def _table(self, path: KeyPath, origin: Callable[[KeyPath], str]) -> dict[str, object]:
         table = self.values
@@ -272,4 +298,4 @@ def as_list(text: str) -> object:
             return json.loads(text)
         except ValueError:
             return text
-    return [item.strip() for item in text.split(",") if item.strip()]
+    return [*filter(None, values.items(text))]

@@ -8,6 +8,7 @@ import socket
 
 from caserver.common.net.unix_socket import SCHEME
 from caserver.common.text.fields import Fields
+from caserver.common.text.values import items
 from caserver.server.config.interfaces import expand, local_interfaces
 
 ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104
@@ -23,7 +24,7 @@ def read_address(fields: Fields, key: str, default: str) -> str:
 
 
 def read_hosts(fields: Fields, key: str) -> tuple[str, ...]:
-    """Return the addresses and ``unix://`` paths under ``key``, which spaces separate."""
+    """Return the addresses and ``unix://`` paths under ``key``, which spaces or commas separate."""
     text = fields.text(key)
     if not text:
         return ()
@@ -34,7 +35,7 @@ def read_hosts(fields: Fields, key: str) -> tuple[str, ...]:
             fields.fault(key, str(exc), "write the address itself")
             return ()
     found: list[str] = []
-    for each in text.split():
+    for each in filter(None, (item for word in text.split() for item in items(word))):
         host = each if each.startswith(SCHEME) else each.removeprefix("[").removesuffix("]")
         if not (each.startswith(SCHEME) or is_host(host)):
             fields.fault(key, f'"{each}" is not an address', "give IP addresses or DNS names, without a port")

@@ -12,6 +12,7 @@ from caserver.common.settings.sources import excess_mode
 from caserver.common.text.fields import Fault, Fields, Secret
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import Unreadable, path_setting, read_text
+from caserver.common.text.values import host_name
 from caserver.server.config.addresses import is_host, is_wildcard, read_address
 from caserver.server.config.interfaces import Interface, expand, local_interfaces
 from caserver.server.config.reader import ConfigReader
@@ -117,7 +118,7 @@ def _check_endpoints(reader: ConfigReader, peers: Mapping[str, Peer]) -> None:
     for name, peer in peers.items():
         for key, port in (("server_port", peer.server_port), ("forward_port", peer.forward_port)):
             where = f"peer.{name}.{key}"
-            first = taken.setdefault((peer.address.lower(), port), where)
+            first = taken.setdefault((host_name(peer.address).lower(), port), where)
             if first != where and peer.address:
                 problem = f"{peer.address}:{port} is also {first}"
                 reader.faults.append(Fault(where, problem, "give every peer its own address or ports"))
