@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from msgspec import Struct
 
+from caserver.common.text.values import is_spiffe_id
 from caserver.errors import InvalidCSR, InvalidRequest
 from caserver.pki.dns_names import is_dns_name
 
@@ -125,6 +126,8 @@ def check_service_name(name: str, *, trust_domain: str = "<trust domain>", datac
     """
     if not name:
         raise InvalidRequest("URI must be either service or agent")
+    if is_spiffe_id(name):
+        raise InvalidRequest(f"{_shown(name[:MAX_URI_BYTES])} is a SPIFFE ID; here, give the name of the service")
     if "/" in name:
         uri = f"spiffe://{trust_domain}/ns/{NAMESPACE}/dc/{datacenter}/svc/{quote(name, safe=_PATH_SAFE + '/', errors='replace')}"
         raise InvalidRequest(f"SPIFFE ID is not in the expected format: {uri}")
@@ -152,6 +155,39 @@ def parse_service_uri(uri: str) -> ServiceID:
     if fault is not None:
         raise InvalidCSR(f"Invalid service: the name in {_shown(uri)} {fault}")
     return ServiceID(trust_domain.lower(), datacenter, service, namespace)
+
+
+def named_service(uri: str) -> ServiceID:
+    """Parse a SPIFFE ID that a person gives in place of a name; InvalidRequest unless it is the ID of a service."""
+    try:
+        found = parse_service_uri(uri)
+    except InvalidCSR:
+        found = None
+    if found is None or found.namespace != NAMESPACE:
+        raise InvalidRequest(
+            f"{_shown(uri[:MAX_URI_BYTES])} is not the SPIFFE ID of a service; "
+            f"give the name, or spiffe://TRUST-DOMAIN/ns/{NAMESPACE}/dc/DATACENTER/svc/NAME"
+        )
+    return found
+
+
+def service_name(given: str) -> str:
+    """Return the name in a name or a SPIFFE ID; InvalidRequest. The caller must still check an ID with ``service_in``."""
+    return named_service(given).service if is_spiffe_id(given) else given
+
+
+def service_in(uri: str, trust_domain: str, datacenter: str) -> str:
+    """Return the name of the service with this SPIFFE ID; InvalidRequest unless it is a service of this cluster.
+
+    The name alone would select our own service of that name, and so revoke or grant for the wrong one.
+    """
+    found = named_service(uri)
+    parts = (("trust domain", found.trust_domain, trust_domain), ("datacenter", found.datacenter, datacenter))
+    for part, given, ours in parts:
+        if given != ours:
+            problem = f'{found.uri} belongs to another {part}: this cluster has "{ours}"'
+            raise InvalidRequest(f"{problem}; check the ID, and the address of the servers")
+    return found.service
 
 
 def _is_plain(uri: str) -> bool:

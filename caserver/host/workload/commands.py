@@ -23,6 +23,7 @@ import structlog
 
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, SystemClock, wait_at_most, within
+from caserver.host.workload.programs import start_problem
 
 Command = tuple[str, ...]
 
@@ -199,7 +200,9 @@ async def execute(command: Command, limit: float = TIMEOUT) -> str:
         process = await asyncio.create_subprocess_exec(
             *command, stdin=subprocess.DEVNULL, stdout=sys.stderr, start_new_session=True
         )
-    except (OSError, ValueError) as exc:
+    except OSError as exc:
+        return start_problem(command[0], exc.errno) or str(exc)
+    except ValueError as exc:
         return str(exc)
     try:
         code = await within(SystemClock(), limit, process.wait())
@@ -210,4 +213,7 @@ async def execute(command: Command, limit: float = TIMEOUT) -> str:
             with contextlib.suppress(OSError):  # such as sudo, which only root can kill
                 os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
-    return f"exit code {code}" if code else ""
+    if not code:
+        return ""
+    cause = start_problem(command[0])  # env starts, and only then misses the interpreter
+    return f"exit code {code}" + (cause and f": {cause}")

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
-import shutil
 import socket
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from msgspec import Struct
@@ -19,6 +17,7 @@ from caserver.common.settings.log_settings import read_log_level
 from caserver.common.settings.ownership import read_group, read_mode, read_user
 from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE, Fault, Fields
 from caserver.common.text.text_files import path_setting
+from caserver.common.text.values import Misread, is_spiffe_id
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.host.workload.access import Access, HostKey, JoinedHost
 from caserver.host.workload.access_settings import (
@@ -31,11 +30,9 @@ from caserver.host.workload.access_settings import (
     read_seconds,
     read_trust_domain,
 )
-from caserver.pki.spiffe import check_service_name
+from caserver.host.workload.programs import read_command
+from caserver.pki.spiffe import check_service_name, named_service
 
-_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
-# Of a shell. Inside a word, as in a URL or a pattern, most of these characters are text.
-_OPERATOR = re.compile(r"(?<!\S)(?:[12](?=>))?[;&|<>]+|[;>](?!\S)|&&|\$\(|`")
 _HOST = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]+", re.ASCII)
 _KEY_MODE = 0o600
 _SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
@@ -59,6 +56,7 @@ class Workload(Struct, frozen=True):
     roots_offset: float | None = None  # its time in each period of that length; None: at random
     bundle_endpoint: tuple[str, int] | None = None  # host and port at which its leaf serves the SPIFFE bundle
     check: tuple[str, int] | None = None  # host and port at which its program shows its leaf
+    spiffe_id: str = ""  # if the settings name the service by it; the service then gets no leaf with another ID
 
     @property
     def own_socket(self) -> UnixSocket | None:
@@ -125,7 +123,7 @@ def read_settings(
         metrics=read_metrics(top),
         log_level=read_log_level(top),
         log_json=top.flag("log_json"),
-        workloads=_workloads(top),
+        workloads=_workloads(top, lambda each: merged.warnings.append(str(merged.located(each)))),
         trust_domain=read_trust_domain(top),
         state_file=absolute_path(top, "state_file") or own_state,
         warnings=tuple(merged.warnings),
@@ -151,7 +149,7 @@ def _holder(top: Fields, access: Access) -> str:
     return name
 
 
-def _workloads(top: Fields) -> tuple[Workload, ...]:
+def _workloads(top: Fields, warn: Callable[[Fault], object]) -> tuple[Workload, ...]:
     found = []
     for service, body in top.mapping("workload").items():
         where = f"workload.{service}"
@@ -159,33 +157,34 @@ def _workloads(top: Fields) -> tuple[Workload, ...]:
             top.faults.append(Fault(where, "expected an object", f'write workload "{service}" {{ directory = "..." }}'))
             continue
         fields = Fields(body, where=where, exact=True)
-        found.append(_workload(service, fields))
+        found.append(_workload(service, fields, warn))
         fields.finish()
         top.faults += fields.faults
     return tuple(found)
 
 
-def _workload(service: str, fields: Fields) -> Workload:
+def _workload(label: str, fields: Fields, warn: Callable[[Fault], object]) -> Workload:
+    def warn_of_key(fault: Fault) -> None:
+        warn(Fault(f"workload.{label}.{fault.field}", fault.problem))
+
+    service, spiffe_id = _service(label, fields)
     workload = Workload(
         service=service,
+        spiffe_id=spiffe_id,
         user=read_user(fields, "user"),
         group=read_group(fields, "group"),
         socket=_socket(fields),
         directory=absolute_path(fields, "directory"),
         key_mode=read_mode(fields, "key_mode") or _KEY_MODE,
-        command=_command(fields, "exec"),
+        command=_command(fields, "exec", warn_of_key),
         pkcs12_password_file=absolute_path(fields, "pkcs12_password_file"),
-        roots_command=_command(fields, "exec_roots"),
+        roots_command=_command(fields, "exec_roots", warn_of_key),
         roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
         check=_check_address(fields),
     )
     _check_spread(workload, fields)
-    try:
-        check_service_name(service)
-    except InvalidRequest as exc:
-        fields.faults.append(Fault(f"workload.{service}", exc.detail))
     if workload.user == _UNMAPPED_USER:
         fields.fault(
             "user", f"{_UNMAPPED_USER} (nobody) stands for many users", "let the service run as a user of its own"
@@ -198,23 +197,27 @@ def _workload(service: str, fields: Fields) -> Workload:
     return workload
 
 
-def _command(fields: Fields, key: str) -> tuple[str, ...]:
-    """Return a program with its arguments, given as a list or as one text with quotes like those of a shell."""
+def _service(label: str, fields: Fields) -> tuple[str, str]:
+    """Return the name of a service, and its SPIFFE ID if that was given."""
+    try:
+        if is_spiffe_id(label):
+            found = named_service(label)
+            return found.service, found.uri
+        check_service_name(label)
+    except InvalidRequest as exc:
+        fields.faults.append(Fault(f"workload.{label}", exc.detail))
+    return label, ""
+
+
+def _command(fields: Fields, key: str, warn: Callable[[Fault], object]) -> tuple[str, ...]:
     given = fields.texts(key)
-    if isinstance(fields.raw(key), str):
-        if operator := _OPERATOR.search(_QUOTED.sub("_", given[0])):
-            remedy = "write sh -c 'COMMAND', or put it in quotes if it is an argument"
-            fields.fault(key, f'"{operator[0]}" needs a shell, and the command runs without one', remedy)
-        try:
-            given = tuple(shlex.split(given[0]))
-        except ValueError as exc:
-            fields.fault(key, f"cannot be split into arguments: {exc}", "give a list of texts")
-            return ()
-    if given and not given[0]:
-        fields.fault(key, "the name of the program is empty", "give its path, or remove the setting")
-    elif given and shutil.which(given[0]) is None:
-        fields.fault(key, f"there is no program {given[0]}", "give its path; it is started without a shell")
-    return given
+    try:
+        return read_command(
+            given[0] if isinstance(fields.raw(key), str) else given, lambda text: warn(Fault(key, text))
+        )
+    except Misread as exc:
+        fields.fault(key, str(exc))
+        return given
 
 
 def _check_spread(workload: Workload, fields: Fields) -> None:
@@ -245,6 +248,7 @@ def _check_together(top: Fields, settings: Settings) -> None:
     """Report the faults that concern several workloads, or a workload and the settings of the agent."""
     paths: dict[Path, str] = {} if settings.socket is None else {settings.socket: "socket"}
     listeners = {settings.metrics: "metrics_addr"}
+    top.faults.extend(_id_faults(settings))
     for workload in settings.workloads:
         where = f"workload.{workload.service}"
         top.faults.extend(_path_faults(workload, where, paths))
@@ -259,6 +263,17 @@ def _check_together(top: Fields, settings: Settings) -> None:
             problem = "nobody gets this identity"
             remedy = "set directory (-out) for files, socket for a socket of its own, or user for the shared socket"
             top.faults.append(Fault(where, problem, remedy))
+
+
+def _id_faults(settings: Settings) -> Iterator[Fault]:
+    """Yield the faults of SPIFFE IDs that need no server to be seen."""
+    names = [each.service for each in settings.workloads]
+    for each in settings.workloads:
+        if each.spiffe_id and names.count(each.service) > 1:
+            yield Fault(f"workload.{each.spiffe_id}", f'"{each.service}" has another block', "name it in one way")
+        elif each.spiffe_id and settings.trust_domain not in ("", named_service(each.spiffe_id).trust_domain):
+            problem = f'trust_domain is "{settings.trust_domain}"'
+            yield Fault(f"workload.{each.spiffe_id}", problem, "give an ID of that trust domain")
 
 
 def _path_faults(workload: Workload, where: str, taken: dict[Path, str]) -> Iterator[Fault]:
