@@ -24,6 +24,7 @@ from caserver.cli import agent, completion
 from caserver.cli.api import described
 from caserver.cli.flags import Command, CommandFailed, UsageError
 from caserver.cli.output import complain, say
+from caserver.cli.spiffe_ids import with_names
 from caserver.client import ClientError
 from caserver.errors import InvalidConfig
 
@@ -142,7 +143,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         say(command.help())
         return 0
     try:
-        return command.run(parsed, environ) or 0
+        return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
         complain(f"{exc}\n{usage}")
     except CommandFailed as exc:

@@ -43,10 +43,12 @@ from caserver.client.servers import Servers, is_outage
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy, PrivateKey
 from caserver.common.text.fields import Secret
+from caserver.common.text.values import is_spiffe_id
+from caserver.errors import InvalidRequest
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import REPORTER
 from caserver.pki.keys import pkcs8_pem
-from caserver.pki.spiffe import ServiceID
+from caserver.pki.spiffe import ServiceID, service_in, service_name
 
 BATCH_MAX = 100  # CSRs in one request; the limit of the API
 THREADS = "caserver identities"  # name of the threads
@@ -101,13 +103,15 @@ class Feed:
 
         With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
         if the earlier identities have another one. ``holder`` names this client in plans, in place of its address.
-        ``reporter`` learns each change, and ends with the feed.
+        ``reporter`` learns each change, and ends with the feed. A service that is given by its SPIFFE ID goes by its name,
+        and gets no leaf from servers of another trust domain or datacenter.
         """
+        self._given = {service_name(each): each for each in services}
         self._servers, self._step = servers, step
         self._holder, self._reporter = {"holder": holder} if holder else {}, reporter
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         self._checked_at = now = self._now()
-        self._memory = begin(services, start_with, now, wanted=trust_domain, renew=renew)
+        self._memory = begin(self._given, start_with, now, wanted=trust_domain, renew=renew)
         self.identities = self._memory.identities  # the newest snapshot
         self._untimely = False  # a clock rejects a leaf, and the log has said so
         self._asked_grants: RootsAnswer | None = None  # the last answer after which they were asked for
@@ -390,6 +394,11 @@ class Feed:
 
     def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
+        if foreign := {each: text for each in services if (text := _id_problem(self._given[each], roots))}:
+            self._failed(foreign, is_outage=False)
+            services = [each for each in services if each not in foreign]
+            if not services:
+                return False
         private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
         csrs = [make_csr(key, _spiffe_id(roots, service)) for service, key in private_keys.items()]
         query = urlencode(
@@ -487,6 +496,15 @@ def _log_lost_names(former: Mapping[str, Leaf], new: Mapping[str, Leaf]) -> None
     for service, leaf in new.items():
         if service in former and (lost := ", ".join(sorted(names_of(former[service]) - names_of(leaf)))):
             _log.warning("the new leaf of %s lacks %s; if clients need that, see `caserver help names`", service, lost)
+
+
+def _id_problem(given: str, roots: RootsAnswer) -> str:
+    try:
+        if is_spiffe_id(given):
+            service_in(given, roots.trust_domain, roots.datacenter)
+    except InvalidRequest as exc:
+        return exc.detail
+    return ""
 
 
 def _spiffe_id(roots: RootsAnswer, service: str) -> str:

@@ -92,7 +92,7 @@ async def test_settings_of_the_issuer_stay_without_their_flag(run):
         ("partner add -service=web -trust-domain=a.example", "-profile with one of"),
         ("partner add -service=web -trust-domain=a.example -profile=file -bundle=/missing", "no such file"),
         ("partner add -service=web eu.partner", "write @FILE"),
-        ("jwt -audience=db spiffe://a.example/web", "not its SPIFFE ID"),
+        ("jwt -audience=db spiffe://a.example/web", "is not the SPIFFE ID of a service"),
         ("partner set -service= a.example", "-service=none"),
         ("partner set a.example", "with -service"),
         ("partner remove a.example", "there is none"),

@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import asdict, replace
 
 from caserver.errors import Conflict, InvalidQuery
+from caserver.pki.spiffe import check_service_name
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.api.documents.holders import Confirmed, DueSeconds, Moving, Straggler, Unable, Written
@@ -108,6 +109,8 @@ def _stolen(call: Call) -> Stolen | None:
         raise InvalidQuery("Name only one of ?host=, ?accessor-id=, ?service= and ?all")
     if named and not named[0].id:  # perhaps an empty variable of a script
         raise InvalidQuery(f"The name of the {named[0].kind} is empty; nothing has changed")
+    if "service" in flags:
+        check_service_name(flags["service"])
     if call.options.flag("leave-root") and not is_all:
         raise InvalidQuery("?leave-root needs ?all")
     return Stolen("all") if is_all else next(iter(named), None)

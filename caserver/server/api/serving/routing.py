@@ -63,6 +63,9 @@ def _find_unusual(method: str, path: str, query: str) -> tuple[PathRoutes, str] 
     decoded = unquote_to_bytes(path).decode("utf-8", "surrogateescape")
     if not path or "\0" in decoded or BROKEN_ESCAPE.search(path):
         return Reply(status=HTTPStatus.BAD_REQUEST)
+    above, _, name = path.rpartition("/")
+    if (endpoint := SUBTREES.get(above + "/")) and "%2f" in name.lower():  # a redirect would lead to another name
+        return endpoint, decoded[len(endpoint.path) :]
     cleaned = _clean(decoded)
     if cleaned != decoded:
         return _redirect(method, cleaned, query) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
