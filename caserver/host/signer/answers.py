@@ -43,6 +43,10 @@ _OFF_MAX = 300  # between the start of a leaf and the time of Kubernetes, which 
 _LAST_MINUTES, _CRASHING = 13 * 60, "v1alpha1"
 _OUTAGE = "the servers or Kubernetes fail; see the log of the signer"
 _CLOCKS = "the start of its leaf does not fit the time; compare the clocks of the servers and of Kubernetes"
+_NO_KEY = (
+    "no version of the API shows its key; upgrade the kubelet to 1.36, "
+    f"or start the API server with --runtime-config={GROUP}/v1beta1=true"
+)
 _T = TypeVar("_T")
 _WaitsFor = Callable[[Leaf], float | None]
 
@@ -127,8 +131,11 @@ class Answers:
 
     async def _prepare(self, waiting: Waiting) -> dict[str, Any] | None:
         """Return the order for a request; None if it needs none now."""
-        request, settings = waiting.request, self._dependencies.settings
+        settings = self._dependencies.settings
         try:
+            if not await self._find_key(waiting):
+                return None
+            request = waiting.request
             if waiting.pod is None:
                 check_request(request)
                 if (pod := await self._pod(waiting)) is None:
@@ -143,6 +150,22 @@ class Answers:
         except KubernetesError as exc:
             await self._failed(waiting, str(exc))
         return None
+
+    async def _find_key(self, waiting: Waiting) -> bool:
+        """Return whether an open request has its key now. That of an older kubelet is only in an older version of the API."""
+        request = waiting.request
+        if request.spec.has_key:
+            return True
+        found = await self._dependencies.kubernetes.in_older_version(request, waiting.version)
+        if waiting.is_over or waiting.request is not request:  # the watch has brought a newer form
+            return False
+        if found is None:
+            await self._refused(waiting, _NO_KEY)
+            return False
+        waiting.request, waiting.data, waiting.version = found
+        if not waiting.request.is_open:  # another signer has answered
+            self._watch.end(waiting)
+        return not waiting.is_over
 
     async def _pod(self, waiting: Waiting) -> Pod | None:
         """Return the pod of a request. If it is gone, so is the need for an answer."""

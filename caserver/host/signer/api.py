@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from caserver.host.signer.objects import GROUP, VERSIONS, Object, Page, Resources
+from caserver.host.signer.objects import GROUP, REQUESTS, VERSIONS, Object, Page, Request, Resources
 
 JSON = "application/json"
 _METADATA = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
@@ -55,10 +55,10 @@ class Kubernetes:
         """Return an object."""
         return decoded(await self.transport.call("GET", path, query or {}, None, accept), kind)
 
-    async def find(self, path: str, kind: type[_T]) -> _T | None:
+    async def find(self, path: str, kind: type[_T], query: Mapping[str, str] | None = None) -> _T | None:
         """Return an object, or None if there is none."""
         try:
-            return await self.read(path, kind)
+            return await self.read(path, kind, query)
         except KubernetesError as exc:
             if exc.status != HTTPStatus.NOT_FOUND:
                 raise
@@ -77,6 +77,21 @@ class Kubernetes:
         raise KubernetesError(
             f"this cluster offers no {resource}; before Kubernetes 1.37 they need feature gates, see `caserver help pods`"
         )
+
+    async def in_older_version(self, request: Request, version: str) -> tuple[Request, bytes, str] | None:
+        """Return a request with its key, its whole object and that version; None if no older version shows the key.
+
+        It asks for a list of one name, because the role of the signer allows ``list``, but not ``get``.
+        """
+        metadata = request.metadata
+        for older in VERSIONS[VERSIONS.index(version) + 1 :]:
+            path = f"/apis/{GROUP}/{older}/namespaces/{metadata.namespace}/{REQUESTS}"
+            page = await self.find(path, Page, {"fieldSelector": f"metadata.name={metadata.name}"})
+            for each in (page.items if page else None) or ():
+                found = decoded(each, Request)
+                if found.metadata.uid == metadata.uid and found.spec.has_key:
+                    return found, bytes(each), older
+        return None
 
     async def uid(self) -> str:
         """Return a name of the cluster that no other one has."""

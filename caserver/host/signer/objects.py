@@ -86,6 +86,11 @@ class RequestSpec(_Shape, frozen=True):
     proof_of_possession: bytes | None = None
     unverified_user_annotations: dict[str, str] | None = None
 
+    @property
+    def has_key(self) -> bool:
+        """Whether this version of the API shows the key. ``v1`` has no member for the key of a kubelet 1.35."""
+        return bool(self.csr or self.pkix_public_key)
+
 
 class Condition(_Shape, frozen=True):
     """One fact in a status."""

@@ -70,6 +70,32 @@ def test_the_signer_follows_upgrades_of_kubernetes():
     play(story, release=33)
 
 
+def test_a_kubelet_is_served_behind_a_newer_api_server():
+    def story(scene):
+        pods = [scene.running(kubelet=each) for each in (35, 36, 37)]
+        unsupported = scene.create(kubelet=35, key_type="ED25519")
+        scene.wait(5)
+
+        assert all(works(scene, each) for each in pods)
+        assert unsupported.denial["reason"] == "UnsupportedKeyType"
+
+    play(story, release=37)
+
+
+def test_a_request_whose_key_no_version_shows_waits():
+    def story(scene):
+        scene.api.serves_beta = False
+        pod = scene.create(kubelet=35)
+        scene.wait(5)
+        (event,) = scene.api.events.values()
+        assert (pod.denial, "--runtime-config=certificates.k8s.io/v1beta1=true" in event["message"]) == ({}, True)
+        scene.api.serves_beta = True
+
+        scene.until(lambda: pod.runs, 35)
+
+    play(story, release=37)
+
+
 def test_only_a_request_that_can_never_succeed_is_denied():
     def story(scene):
         pods = [

@@ -29,6 +29,7 @@ class Pod:
     account: str
     deployment: str = ""  # empty for a pod without a controller
     node: str = "node-1"
+    kubelet: int = 0  # its minor release, if that is not the one of the API server
     key_type: str = "ECDSAP256"
     lifetime: int = 86400
     annotations: Mapping[str, str] = field(default_factory=dict)
@@ -158,7 +159,7 @@ class Kubelets:
             key, scheme = self._entropy.private_key("rsa", 4096), (padding.PSS(padding.MGF1(digest), 32), digest)
         else:
             key, scheme = self._entropy.private_key("ec", int(pod.key_type[-3:])), (ec.ECDSA(digest),)
-        if self._server.release >= 36:
+        if (pod.kubelet or self._server.release) >= 36:
             csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, digest)
             return {"stubPKCS10Request": csr.public_bytes(Encoding.DER)}
         public = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)

@@ -63,6 +63,7 @@ class ApiServer:
 
     def __init__(self, release: int, wall: Callable[[], float], chance: random.Random) -> None:
         self.release, self.wall, self.chance = release, wall, chance
+        self.serves_beta = True  # in 1.37, beside v1; it needs --runtime-config, as in the releases before
         self.uid = self.new_uid()
         self.pods: dict[tuple[str, str], Document] = {}  # by namespace and name
         self.requests: dict[str, Document] = {}  # by name
@@ -102,8 +103,6 @@ class ApiServer:
         self.release = release or self.release
         self.compact()
         self.break_watches()
-        if self.release == 37:  # this version has no field for a bare key
-            self.delete_requests(lambda each: "pkixPublicKey" in each["spec"])
 
     def compact(self) -> None:
         """Forget the events from which a watch could resume."""
@@ -151,8 +150,10 @@ class ApiServer:
     def _route(self, method: str, path: str, query: Mapping[str, str], body: Document | None) -> Document:
         if found := _OF_CORE.fullmatch(path):
             return self._core(method, *found.groups(), query, body)
-        version, _, resource, name, is_status = _OF_GROUP.fullmatch(path).groups()
+        version, namespace, resource, name, is_status = _OF_GROUP.fullmatch(path).groups()
         served = [each for each, its in SERVED[self.release].items() if its == version]
+        if self.release == 37 and version == "v1beta1" and self.serves_beta:
+            served = [REQUESTS]
         if resource is None and (served or version == "v1"):
             return {"resources": [{"name": each} for each in ("certificatesigningrequests", *served)]}
         if resource not in served:
@@ -163,15 +164,18 @@ class ApiServer:
             case "GET", "clustertrustbundles", False:
                 return self._typed(BUNDLES, _existing(self.bundles, name))
             case "GET", "podcertificaterequests", False if not name:
-                signer = query["fieldSelector"].removeprefix("spec.signerName=")
-                return self._page(
-                    [each for each in self.requests.values() if each["spec"]["signerName"] == signer], query
-                )
+                return self._page([_in_version(each, version) for each in self._selected(namespace, query)], query)
             case (("POST" | "PUT"), "clustertrustbundles", False):
                 return self._write_bundle(name, body)
             case "PUT", "podcertificaterequests", True:
                 return self._write_status(_unchanged(self.requests, name, body), body["status"])
         raise _error(403, f"the signer cannot {method} {path}")
+
+    def _selected(self, namespace: str | None, query: Mapping[str, str]) -> Iterator[Document]:
+        part, member, value = re.split("[.=]", query["fieldSelector"], maxsplit=2)
+        for each in self.requests.values():
+            if each[part][member] == value and namespace in (None, each["metadata"]["namespace"]):
+                yield each
 
     def _core(self, method, namespace, resource, name, query, body) -> Document:
         match method, resource:
@@ -196,7 +200,7 @@ class ApiServer:
 
     def _page(self, items: list[Document], query: Mapping[str, str]) -> Document:
         """All pages show the state at the first one. A server may send fewer items than the limit, so most lists have several."""
-        revision, size = str(self._revision), min(int(query["limit"]), max(2, len(items) // 3))
+        revision, size = str(self._revision), min(int(query.get("limit", 500)), max(2, len(items) // 3))
         if "continue" in query:
             revision, items = self._rests.pop(query["continue"])
         metadata = {"resourceVersion": revision}
@@ -244,7 +248,13 @@ class ApiServer:
         return document | {"apiVersion": f"{GROUP}/{SERVED[self.release][resource]}", "kind": _KINDS[resource]}
 
     def _event(self, kind: str, request: Document) -> Document:
-        return {"type": kind, "object": self._typed(REQUESTS, request)}
+        return {"type": kind, "object": self._typed(REQUESTS, _in_version(request, SERVED[self.release][REQUESTS]))}
+
+
+def _in_version(request: Document, version: str) -> Document:
+    """All versions show the same requests, but v1 has no members for a bare key and its proof."""
+    hidden = ("pkixPublicKey", "proofOfPossession") if version == "v1" else ()
+    return request | {"spec": {name: value for name, value in request["spec"].items() if name not in hidden}}
 
 
 def _existing(objects: Mapping[Any, Document], name: object) -> Document:
