@@ -22,8 +22,9 @@ from caserver.errors import InvalidCSR, InvalidRequest, PermissionDenied
 from caserver.host.workload.attestation import Caller, Granted
 from caserver.host.workload.jwt_cache import Token, Tokens
 from caserver.host.workload.spiffe_api import check_header
+from caserver.pki.jws import public_jwk
 from caserver.pki.jwt_key import JWTKey
-from caserver.pki.jwt_svid import checked_audiences, key_set, validated
+from caserver.pki.jwt_svid import checked_audiences, validated
 from caserver.pki.spiffe import domain_of, parse_service_uri, signing_uri
 
 _NOT_ITS_ID = "the caller does not have this SPIFFE ID"
@@ -72,10 +73,15 @@ def jwt_bundles(granted: Granted) -> Any:
     """Return the keys of our trust domain and of the caller's partners. A domain without keys has an empty set."""
     return JWTBundlesResponse(
         bundles=[
-            {"key": signing_uri(domain), "value": msgspec.json.encode({"keys": key_set(keys, "jwt-svid")})}
+            {"key": signing_uri(domain), "value": msgspec.json.encode({"keys": [*map(_standard, keys)]})}
             for domain, keys in _keys(granted).items()
         ]
     )
+
+
+def _standard(key: JWTKey) -> dict[str, str]:
+    """Return a JWK without ``use``, as SPIRE does here. Ordinary libraries skip a key with the use ``jwt-svid``."""
+    return {"kid": key.id, **public_jwk(key.der)}
 
 
 async def validate(

@@ -10,12 +10,19 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager, closing
 
+import jwt
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
-from caserver.client.spiffe_messages import JWT_BUNDLES_PATH, JWT_SVID_PATH, VALIDATE_PATH, JWTSVIDRequest
+from caserver.client.spiffe_messages import (
+    JWT_BUNDLES_PATH,
+    JWT_SVID_PATH,
+    VALIDATE_PATH,
+    JWTBundlesResponse,
+    JWTSVIDRequest,
+)
 from caserver.client.spiffe_messages import ValidateJWTSVIDRequest as Validate
 from caserver.common.environment import SystemClock
 from caserver.errors import InvalidConfig
@@ -117,6 +124,23 @@ async def test_py_spiffe_gets_and_validates_tokens(federation, tmp_path):
     assert {str(each.trust_domain) for each in bundles.bundles} == {TRUST_DOMAIN, B.name}
     assert again.token == svid.token
     assert sum(JWT in each[1] for each in federation.ca.asked) == 1
+
+
+async def test_an_ordinary_jwt_library_finds_the_key_of_a_token(federation, tmp_path):
+    async with running(federation.ca, tmp_path):
+        svid = await asked(tmp_path / "web", lambda client: client.fetch_jwt_svid({"db"}))
+        with RawClient(tmp_path / "db") as client:
+            stream = await client.begin(JWT_BUNDLES_PATH, HEADER)
+            await client.send(stream, PREFIX.pack(False, 0), end=True)
+            bundles = JWTBundlesResponse.FromString(await client.message(stream)).bundles
+    (key_set,) = (each.value for each in bundles if each.key == f"spiffe://{TRUST_DOMAIN}")
+
+    class Keys(jwt.PyJWKClient):
+        def fetch_data(self):
+            return json.loads(key_set)
+
+    key = Keys("https://unused.test").get_signing_key_from_jwt(svid.token)
+    assert jwt.decode(svid.token, key, audience="db")["sub"] == WEB
 
 
 async def test_without_jwts_py_spiffe_gets_an_empty_set_and_the_reason(tmp_path):
