@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from caserver.cli.failover import NO_LEADER, Failover
 from caserver.cli.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.output import complain
+from caserver.cli.output import complain, warn
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.common.text.fields import Secret
@@ -71,11 +71,12 @@ class API:
 
         settings = client_settings(parsed, environ)
         settings = replace(settings, read_timeout=read_timeout or settings.read_timeout)
-        # As in Consul, a file beats the token itself, wherever each comes from.
         if not with_token:
             settings = replace(settings, token=None)
-        elif file := parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE"):
+        elif file := token_file(parsed, environ):
             settings = replace(settings, token=_read_token(file))
+        ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
+        warn([*_ignored_tls(parsed, settings), *ignored_tokens])
         others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
         self.client = Failover(settings, others, complete) if others else Client(complete(settings))
         self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
@@ -129,6 +130,35 @@ def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSetting
         client_key=path("client-key", defaults.client_key),
         tls_server_name=parsed.text("tls-server-name") or defaults.tls_server_name,
     )
+
+
+def token_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
+    """Return the file with the token, if one applies. As in Consul, a flag beats a variable, and then a file beats a token."""
+    return parsed.text("token-file") or ("" if parsed.text("token") else variable(environ, "HTTP_TOKEN_FILE"))
+
+
+def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | None) -> Iterator[str]:
+    """Yield a warning if the command acts with another token than its caller may think."""
+    text = used.reveal() if used else ""
+    if parsed.text("token-file"):
+        if parsed.text("token") not in ("", text):
+            yield "-token is ignored, because -token-file is given"
+    elif not parsed.text("token"):
+        if text and (empty := [each for each in ("token", "token-file") if each in parsed.given]):
+            yield f"-{empty[0]} is empty, so the token of the environment is used"
+        elif variable(environ, "HTTP_TOKEN") not in ("", text):
+            yield "CONSUL_HTTP_TOKEN is ignored, because CONSUL_HTTP_TOKEN_FILE is set; unset one of them"
+
+
+def _ignored_tls(parsed: Parsed, settings: ClientSettings) -> Iterator[str]:
+    """Yield a warning if a flag asks for a protection that the call does not have."""
+    given = [each for each in ("ca-file", "ca-path", "client-cert", "client-key") if parsed.text(each)]
+    if given and not Client(replace(settings, token=None)).is_https:
+        yield f"-{given[0]} is ignored, because the address is plain HTTP; write https://"
+    elif given and given[0].startswith("ca-") and not settings.verify:
+        yield f"-{given[0]} is ignored, because CONSUL_HTTP_SSL_VERIFY is false; unset it to verify the server"
+    elif parsed.text("client-key") and not settings.client_cert:
+        yield "-client-key is ignored, because -client-cert is missing"
 
 
 def _other_servers(address: str, environ: Mapping[str, str]) -> Sequence[str]:
