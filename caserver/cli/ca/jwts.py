@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from base64 import urlsafe_b64decode
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
+from urllib.parse import urlsplit
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import format_flag, show, table, warn
+from caserver.common import cloud_limits
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"
 _FAILURE = "Error changing the issuer"
@@ -27,6 +30,19 @@ def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
     body = json.dumps({"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None})
     answer = API(parsed, environ).call("Error getting the token", "PUT", "/v1/connect/ca/jwt", body=body.encode())
     show(parsed, answer.json(), lambda found: str(found["Token"]))
+    warn([*_cloud_warnings(answer.json(), audiences)])
+
+
+def _cloud_warnings(signed: Any, audiences: Sequence[str]) -> Iterator[str]:
+    """Yield the limits that a token exceeds, if it has the usual audience of a cloud."""
+    header, claims = (json.loads(urlsafe_b64decode(f"{each}==")) for each in signed["Token"].split(".")[:2])
+    if "sts.amazonaws.com" in audiences and urlsplit(claims.get("iss", "")).port:
+        yield cloud_limits.AWS
+    if "api://AzureADTokenExchange" in audiences and header["alg"] != "RS256":
+        yield cloud_limits.ENTRA
+    is_for_google = any("//iam.googleapis.com/" in each for each in audiences)
+    if is_for_google and len(claims["sub"]) > cloud_limits.GOOGLE_SUBJECT_MAX:
+        yield cloud_limits.google(claims["sub"])
 
 
 def _enable(parsed: Parsed, environ: Mapping[str, str]) -> None:

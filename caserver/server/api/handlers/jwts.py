@@ -14,6 +14,7 @@ from caserver.server.api.documents.ca import UNMARSHAL, decode
 from caserver.server.api.documents.jwts import JWT, Discovery, Issuer, IssuerChange, JWTRequest, KeySet
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.authority.jwts.issuer_url import cloud_warnings, lost_server
 from caserver.server.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.model import CAState
@@ -70,11 +71,29 @@ async def _changed(node: NodeView, call: Call, request: ChangeIssuer | RotateJWT
     check_ca(node, call)
     answer = await node.leader.execute(call.writer(node, request, repr(request)), request)
     await reached(node, answer.index)
-    return _issuer_reply(node, call, node.log.state, answer.warnings)
+    state, warnings = node.log.state, answer.warnings
+    if isinstance(request, ChangeIssuer) and (request.url or request.algorithm) and state.jwt and state.jwt.settings:
+        warnings += tuple(cloud_warnings(state, node.settings().datacenter, state.jwt.settings))
+    return _issuer_reply(node, call, state, warnings)
 
 
 def _issuer_reply(node: NodeView, call: Call, state: CAState, warnings: tuple[str, ...] = ()) -> Reply:
-    return json_reply(node, call, Issuer.of(state.jwt or JWTIssuer(), epoch_seconds(node.clock), warnings))
+    issuer = state.jwt or JWTIssuer()
+    if issuer.settings and (lost := _lost_server(node, issuer.settings.url)):
+        warnings += (lost,)
+    return json_reply(node, call, Issuer.of(issuer, epoch_seconds(node.clock), warnings))
+
+
+def _lost_server(node: NodeView, url: str) -> str:
+    config, leadership = node.settings(), node.log.leadership
+    listed = (each.host for name, each in leadership.addresses.items() if name in leadership.servers)
+    return lost_server(
+        url,
+        names=(*config.https_names(), *leadership.servers, *listed),
+        ports=[each for each in (config.ports.http, config.ports.https) if each],
+        has_all_names=config.auto_tls,
+        servers=len(leadership.servers),
+    )
 
 
 def _seconds(text: str | None, key: str) -> int | None:

@@ -20,6 +20,7 @@ from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
 from caserver.server.acl.auth_methods import is_safe_url
 from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.jwts.issuer_url import refuse_document
 from caserver.server.authority.writes import Attempt, Write, WriteHandlers
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.keys.seals import JWTSeals
@@ -182,6 +183,7 @@ def _wanted(former: JWTSettings, request: ChangeIssuer) -> JWTSettings:
     url = settings.url
     if url and not (url.isascii() and len(url) <= _URL_MAX and is_safe_url(url) and not set(url) & set("?#")):
         raise InvalidRequest("URL: write it as https://HOST[:PORT][/PATH], without a user, a query or a fragment")
+    refuse_document(request.url or "")  # a stored one must not block other changes
     return settings
 
 

@@ -1,0 +1,62 @@
+"""What is wrong with an issuer URL, and which clouds would refuse the issuer. Pure functions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+from urllib.parse import urlsplit
+
+from caserver.common.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
+from caserver.errors import InvalidRequest
+from caserver.pki.spiffe import ServiceID
+from caserver.server.config.addresses import is_ip
+from caserver.server.state.machine.ledger import leaves
+from caserver.server.state.stored.jwt_issuer import JWTSettings
+from caserver.server.state.stored.model import CAState
+
+_DOCUMENT = re.compile(r"/+\.well-known(/+(openid-configuration|jwks\.json|spiffe-bundle))?/*$", re.IGNORECASE)
+_WEB_PORTS = (None, 80, 443)
+
+
+def refuse_document(url: str) -> None:
+    """Raise InvalidRequest for the URL of a document of the issuer. Verifiers would append its path a second time."""
+    if (issuer := _DOCUMENT.sub("", url)) != url:
+        raise InvalidRequest(f"URL: {url} is the address of a document, whose path verifiers add; give {issuer}")
+
+
+def cloud_warnings(state: CAState, datacenter: str, settings: JWTSettings) -> Iterator[str]:
+    """Yield the limits of clouds that the settings exceed. A later correction of the URL concerns every verifier."""
+    url = urlsplit(settings.url)
+    if url.scheme != "https":
+        return
+    if url.port:
+        yield AWS
+    if settings.algorithm != "RS256":
+        yield ENTRA
+    services = {each.service for each in leaves(state.ledger)}
+    subjects = (ServiceID(state.trust_domain or "", datacenter, each).uri for each in services)
+    if len(longest := max(subjects, key=len, default="")) > GOOGLE_SUBJECT_MAX:
+        yield google(longest)
+
+
+def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has_all_names: bool, servers: int) -> str:
+    """Return a warning if the URL seems to name a server that the cluster no longer has; otherwise an empty text.
+
+    ``names`` are those of the servers, and ``ports`` those of this one. Only ``tls.auto`` knows all names, also that of a load
+    balancer. A URL with a path, or with the port of a web server, is that of a proxy, whose target is unknown.
+    """
+    parts = urlsplit(url)
+    host = (parts.hostname or "").removesuffix(".")
+    if parts.port in _WEB_PORTS or parts.path.strip("/"):
+        return ""
+    if host in {each.lower().removesuffix(".") for each in names}:
+        is_lost = servers == 1 and parts.port not in ports
+    else:
+        is_lost = is_ip(host) or (has_all_names and parts.port in ports)
+    if not is_lost:
+        return ""
+    return (
+        f"the issuer URL {url} names no server of this cluster, so verifiers may get no keys; unless a proxy answers "
+        "there, run `caserver connect ca jwt-issuer enable -url=URL`, or let that name lead to the servers and add it "
+        "to tls.names"
+    )
