@@ -1,18 +1,25 @@
-"""Commands for the time after a theft: replace the own token, and show everything that gives access."""
+"""The command for the time after a theft: replace the own token, and end all other management tokens."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from caserver.cli.acl import ACL
 from caserver.cli.api import api_flags
-from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError
+from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.management import ANONYMOUS, is_management, managing_policies, read_access
 from caserver.cli.output import complain, say
 from caserver.client.client import variable
 from caserver.common.files import replacing
+from caserver.common.text.quoting import first_few
 from caserver.common.text.text_files import read_text
+
+_ROUNDS = 10
 
 
 def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -24,7 +31,7 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
     pending = path.with_name(f"{path.name}.next")
 
     def using(file: Path) -> ACL:
-        return ACL(_with(parsed, {"token-file": str(file)}), environ)
+        return ACL(replace(parsed, given={**parsed.given, "token-file": str(file), "stale": False}), environ)
 
     try:
         read_text(path)  # with an empty file, the cluster would seem to have lost the token
@@ -50,6 +57,7 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
         complain(
             f"Warning: an earlier run made this token. If {pending} was stolen since then, run this command again."
         )
+    (_delete_others if parsed.switch("delete-others") else _name_others)(using(path), new)
 
 
 def _accessor(acl: ACL) -> str:
@@ -64,40 +72,38 @@ def _accessor(acl: ACL) -> str:
         raise
 
 
-def _with(parsed: Parsed, flags: Mapping[str, str]) -> Parsed:
-    return replace(parsed, given={**parsed.given, **flags})
+def _other_managers(acl: ACL, own: str) -> tuple[list[Any], set[str]]:
+    """Return the management tokens other than ``own``, and the IDs of the policies that make one."""
+    tokens, policies = read_access(acl)
+    managing = managing_policies(policies)
+    return [each for each in tokens if each["AccessorID"] != own and is_management(each, managing)], managing
 
 
-def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    from caserver.cli import VERBS  # noqa: PLC0415 - that module imports this one
+def _delete_others(acl: ACL, own: str) -> None:
+    """Repeat until none is left: until its deletion, the token of a thief can make further ones."""
+    for _ in range(_ROUNDS):
+        others, managing = _other_managers(acl, own)
+        if not others:
+            say("No other management token exists.")
+            return
+        for each in others:
+            name = each["AccessorID"]
+            if name == ANONYMOUS:  # it cannot be deleted
+                kept = [policy for policy in each["Policies"] if policy["ID"] not in managing]
+                acl.call(
+                    "Error changing the anonymous token", "PUT", "token", name, document={**each, "Policies": kept}
+                )
+                say("Callers without a token had management permissions; these policies are detached now.")
+            else:
+                acl.call(f"Error deleting the management token {name}", "DELETE", "token", name)
+                say(f"Deleted the management token {name} {json.dumps(each['Description'])}")
+    raise CommandFailed("Somebody keeps creating management tokens; block that caller in your firewall, and try again")
 
-    acl = ACL(parsed, environ)
-    policies = acl.call("Failed to retrieve the policy list", "GET", "policies")
-    methods = acl.call("Failed to retrieve the auth method list", "GET", "auth-methods")
-    parts: list[tuple[str, dict[str, str]]] = [
-        ("operator raft list-peers", {}),
-        ("acl token list", {}),
-        *(("acl policy read", {"id": each["ID"]}) for each in policies),
-        ("acl host list", {}),
-        *(("acl auth-method read", {"name": each["Name"]}) for each in methods),
-        ("acl binding-rule list", {}),
-        ("connect ca get-config", {}),
-        ("connect ca service list", {}),
-        ("connect ca partner list", {}),
-        ("connect ca jwt-issuer status", {}),
-        ("connect ca status", {}),
-        ("connect ca roots", {}),
-        ("connect ca doctor", {}),
-    ]
-    failures = 0
-    for words, flags in parts:
-        say(" ".join(["\n== caserver", words, *(f"-{name}={value}" for name, value in flags.items())]))
-        try:
-            VERBS[words].run(_with(parsed, flags), environ)
-        except CommandFailed as exc:
-            failures += 1
-            complain(str(exc))
-    return min(failures, 1)
+
+def _name_others(acl: ACL, own: str) -> None:
+    with suppress(CommandFailed):  # the token is replaced, so a failure must not look like that of the command
+        if others := [each["AccessorID"] for each in _other_managers(acl, own)[0]]:
+            complain(f"Warning: other management tokens stay valid: {first_few(others)}; -delete-others ends them")
 
 
 COMMANDS = (
@@ -106,15 +112,13 @@ COMMANDS = (
         description="Replace the token in your token file by a new one with the same permissions, and delete the old one. It "
         "needs acl:write. After an interruption, run it again.",
         example="caserver acl token replace -token-file=cluster/management.token",
-        flags=api_flags(),
+        flags=api_flags(
+            Flag(
+                "delete-others",
+                "Also delete every other token with acl:write or operator:write, as after a theft or a restore.",
+                takes=Takes.NOTHING,
+            )
+        ),
         run=_replace,
-    ),
-    Command(
-        words="operator review",
-        description="Show everything that an intruder may have changed: servers, tokens, policies, hosts, auth methods, binding "
-        "rules, the CA configuration, grants, partners, the issuer of JWT-SVIDs, denials, roots and health. The exit code is 1 if a part cannot be read.",
-        example="caserver operator review",
-        flags=api_flags(),
-        run=_review,
     ),
 )

@@ -17,6 +17,7 @@ def replace(file, *answers):
     """Return the exit code, and each write with its token."""
     with scripted_server() as server:
         server.first = [each if isinstance(each, tuple) else (each, 200) for each in answers]
+        server.answers("[]")  # the lists of policies and tokens
         code = main(["acl", "token", "replace", f"-http-addr={server.address}", f"-token-file={file}"], {})
     return code, [(each.target, each.headers["X-Consul-Token"]) for each in server.asked if each.method != "GET"]
 
@@ -44,7 +45,7 @@ def test_a_repetition_continues_whether_or_not_the_deletion_took_effect(file, ol
     assert replace(file, OLD, NEW, ("No cluster leader", 500))[0] == 1
     assert tokens(file) == {"token": "old-secret", "token.next": "new-secret"}
 
-    assert replace(file, old, NEW, DELETED) == (0, writes)
+    assert replace(file, old, NEW, *[DELETED] * len(writes)) == (0, writes)
     assert "an earlier run made this token" in capsys.readouterr().err
     assert tokens(file) == {"token": "new-secret"}
 
@@ -64,23 +65,15 @@ def test_an_empty_file_is_named_as_the_fault(file, capsys):
     assert "it is empty" in capsys.readouterr().err
 
 
-def test_a_review_reads_each_policy_and_auth_method_and_goes_on_after_a_refusal(capsys):
+def test_a_review_goes_on_after_a_refusal_and_never_calls_an_unread_part_empty(capsys):
     with scripted_server() as server:
-        server.answers_in_turn('[{"ID": "00000000-0000-0000-0000-000000000001"}]', '[{"Name": "pods"}]')
+        server.answers_in_turn("{}")
         server.answers(*DENIED)
 
-        assert main(["operator", "review", f"-http-addr={server.address}"], {}) == 1
+        assert main(["operator", "review", f"-http-addr={server.address}", "-since=1h"], {}) == 1
 
-    asked = " ".join(each.target for each in server.asked)
-    for part in (
-        "acl/tokens",
-        "acl/policy/0000",
-        "acl/hosts",
-        "auth-method/pods",
-        "binding-rules",
-        "ca/services",
-        "ca/status",
-        "ca/roots",
-    ):
+    asked, printed = " ".join(each.target for each in server.asked), capsys.readouterr().out
+    for part in ("acl/policies", "acl/hosts", "auth-methods", "binding-rules", "ca/services", "ca/status", "ca/roots"):
         assert part in asked
-    assert "== caserver connect ca doctor" in capsys.readouterr().out
+    assert all("NOT READ" in each for each in printed.splitlines()[:14])
+    assert "None" not in printed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from hashlib import sha256
 from typing import Annotated
 
 from msgspec import UNSET, Meta, UnsetType
@@ -54,6 +55,11 @@ class Partner(Document, frozen=True):
     behind: Annotated[tuple[str, ...], Meta(description="Changes of this cluster that it has not confirmed.")]
     fetched_at: Annotated[datetime | None, Meta(description="By the present leader.")]
     error: Annotated[str, Meta(description="Why the latest fetch has failed.")]
+    fingerprints: Annotated[tuple[str, ...], Meta(description="Of the CAs of HTTPS of a caserver, as in its string.")]
+    endpoint_id: Annotated[str, Meta(description="With https_spiffe.")]
+    endpoint_ca_hash: Annotated[
+        str, Meta(description="SHA-256 of the PEM that verifies the endpoint, if one was given.")
+    ]
 
     @classmethod
     def of(cls, partner: federation.Partner, state: CAState, fetched: Fetched) -> Partner:
@@ -72,6 +78,9 @@ class Partner(Document, frozen=True):
             behind=tuple(arrears(state, partner)),
             fetched_at=instant(fetched.at) if fetched.at else None,
             error=fetched.error,
+            fingerprints=partner.remote.authorities if partner.remote else (),
+            endpoint_id=partner.endpoint.spiffe_id,
+            endpoint_ca_hash=partner.endpoint.ca_pem and sha256(partner.endpoint.ca_pem.encode()).hexdigest(),
         )
 
 

@@ -1,0 +1,264 @@
+"""``caserver operator review``: everything that gives access, the most dangerous first, and what has changed since a time."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import redirect_stdout, suppress
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
+from typing import Any
+
+from caserver.cli import review_rows
+from caserver.cli.acl import ACL
+from caserver.cli.api import API, api_flags
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.management import read_access
+from caserver.cli.output import complain, format_flag, server_now, show
+from caserver.cli.review_rows import MANAGEMENT, Row
+from caserver.client import UnexpectedResponse
+from caserver.common.text.fields import go_duration
+
+_CA = "/v1/connect/ca"
+_DESCRIPTION_MAX = 30  # characters
+# Title, the command that ends or corrects an object, and kinds of rows; the most dangerous first.
+_SECTIONS = (
+    ("Management tokens", "acl token replace -delete-others", (MANAGEMENT,)),
+    ("Servers", "operator raft remove-peer -id=NAME", ("server",)),
+    ("Settings", "acl enable, connect ca update, connect ca jwt-issuer enable", ("mode", "configuration", "issuer")),
+    ("Roots", "connect ca revoke -all", ("root",)),
+    ("Partners", "connect ca partner add -replace @FILE, or remove", ("partner",)),
+    ("Auth methods", "acl auth-method delete -name=NAME", ("auth-method",)),
+    ("Binding rules", "acl binding-rule delete -id=ID", ("binding-rule",)),
+    ("Policies", "acl policy delete -id=ID", ("policy",)),
+    ("Other tokens", "acl token delete -id=ID", ("token",)),
+    ("Join tokens", "acl host delete -id=ID", ("join-token",)),
+    ("Hosts", "acl host delete -id=ID", ("host",)),
+    ("Grants", "connect ca service delete NAME", ("grant",)),
+    ("Denials", "connect ca allow NAME", ("denial",)),
+)
+_KINDS = [kind for _, _, kinds in _SECTIONS for kind in kinds]
+
+
+@dataclass(frozen=True, slots=True)
+class _Record:
+    """The cluster's record of edits, compared with the time of ``-since``."""
+
+    since: datetime
+    complete_after: datetime | None = None  # None: the cluster keeps no record
+    edits: Mapping[str, str] = field(default_factory=dict)  # only those since that time
+
+    @property
+    def doubt(self) -> str:
+        """Why an object without an edit may have changed; empty if it has not."""
+        if self.complete_after is None:
+            return "the cluster records changes only after an upgrade; see: caserver operator upgrade status"
+        if restored := self.edits.get("restore/"):
+            return f"a backup was RESTORED at {restored}, which may have changed anything"
+        is_complete = self.complete_after < self.since
+        return "" if is_complete else f"the record of changes begins at {_time(self.complete_after)}"
+
+    def change(self, row: Row) -> tuple[str | None, str | None]:
+        """Return what has happened to an object, and when. Only a complete record proves that nothing has."""
+        edited = max((self.edits[each] for each in _names(row) if each in self.edits), default=None)
+        if row.created and datetime.fromisoformat(row.created) >= self.since:
+            return "new", edited or row.created
+        if edited:
+            return "changed", edited
+        return "unknown" if self.doubt or row.edits is None else "unchanged", None
+
+
+def _names(row: Row) -> tuple[str, ...]:
+    return () if row.edits is None else row.edits or (f"{row.kind}/{row.id}",)
+
+
+def _time(instant: datetime) -> str:
+    return f"{instant.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _since(text: str, now: datetime) -> datetime:
+    """Read ``-since``. A duration counts back from ``now``, the time of the server."""
+    found = None
+    with suppress(ValueError, OverflowError):
+        found = datetime.fromisoformat(text.upper().replace(" UTC", "Z")).astimezone(UTC)
+    with suppress(ValueError, OverflowError):
+        days, rest = match.groups() if (match := re.fullmatch(r"([0-9]+)d(.*)", text)) else ("0", text)
+        found = now - timedelta(days=int(days), seconds=abs(go_duration(rest or ("0" if match else ""))))
+    if found is None:
+        raise UsageError(
+            f'invalid value "{text}" for -since: give a duration such as 36h or 7d, or a time such as 2026-03-01T08:00Z'
+        )
+    if found > now:
+        raise UsageError(f"-since: {_time(found)} is in the future; the time of the server is {_time(now)}")
+    return found.replace(microsecond=0)
+
+
+def _read_record(api: API, since: datetime) -> _Record:
+    try:
+        found = api.get("Error reading the record of changes", "/v1/operator/edits")
+    except CommandFailed as exc:
+        if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.status == HTTPStatus.NOT_FOUND:
+            return _Record(since)
+        raise
+    edits = {name: at for name, at in found["Edits"].items() if datetime.fromisoformat(at) >= since}
+    return _Record(since, found["CompleteAfter"] and datetime.fromisoformat(found["CompleteAfter"]), edits)
+
+
+def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[Row]]]:
+    """Return the functions that read rows, by the kinds of their rows."""
+
+    def get(path: str) -> Any:
+        return api.get(f"Error reading {path}", path)
+
+    def methods() -> Iterator[Row]:
+        for each in get("/v1/acl/auth-methods"):
+            yield review_rows.method_row(acl.read("auth method", each["Name"], by="name"))
+
+    def access() -> Iterator[Row]:
+        return review_rows.access_rows(*read_access(acl), own=get("/v1/acl/token/self")["AccessorID"])
+
+    return {
+        (MANAGEMENT, "token", "policy"): access,
+        ("server",): lambda: map(review_rows.server_row, get("/v1/operator/raft/configuration")["Servers"]),
+        ("mode",): lambda: [review_rows.mode_row(get("/v1/agent/self").get("DebugConfig", {}))],
+        ("configuration",): lambda: [review_rows.configuration_row(get(f"{_CA}/configuration"))],
+        ("issuer",): lambda: [review_rows.issuer_row(get(f"{_CA}/jwt-issuer"))],
+        ("root", "denial"): lambda: review_rows.status_rows(get(f"{_CA}/status")),
+        ("partner",): lambda: map(review_rows.partner_row, get(f"{_CA}/partners")["Partners"]),
+        ("auth-method",): methods,
+        ("binding-rule",): lambda: map(review_rows.rule_row, get("/v1/acl/binding-rules")),
+        ("host", "join-token"): lambda: review_rows.host_rows(get("/v1/acl/hosts")),
+        ("grant",): lambda: map(review_rows.grant_row, get(f"{_CA}/services")["Services"]),
+    }
+
+
+def _health(parsed: Parsed, environ: Mapping[str, str]) -> list[Any]:
+    """Return the failures and warnings of ``doctor``."""
+    from caserver.cli import VERBS  # noqa: PLC0415 - that module imports this one
+
+    with redirect_stdout(io.StringIO()) as printed:
+        VERBS["connect ca doctor"].run(replace(parsed, given={**parsed.given, "format": "json"}), environ)
+    return [each for each in json.loads(printed.getvalue())["Checks"] if each["Remedy"]]
+
+
+def _objects(rows: list[Row], unread: list[str], record: _Record | None) -> list[dict[str, Any]]:
+    """Return the objects of the report, also those that the record names and the cluster no longer has."""
+    changes = [(row, *(record.change(row) if record else (None, None))) for row in rows]
+    present = {name for row in rows for name in _names(row)}
+    for name, at in record.edits.items() if record else ():
+        kind, _, gone = name.partition("/")
+        if name not in present and kind in _KINDS and kind not in unread:
+            changes.append((Row(kind, gone, ""), "gone", at))
+    return [
+        {
+            "Kind": row.kind,
+            "ID": row.id,
+            "Change": change,
+            "ChangedAt": at,
+            "Facts": [row.facts, *row.more],
+            "Description": row.description,
+            "Object": row.document,
+        }
+        for row, change, at in sorted(changes, key=lambda each: _KINDS.index(each[0].kind))
+        if not row.is_routine or change == "changed"
+    ]
+
+
+def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    api, rows, record, problems = API(parsed, environ), list[Row](), None, None
+    answer = api.call("Error reading the roots", "GET", f"{_CA}/roots", query={"stale": ""})
+    now = server_now(answer.headers) or datetime.now(UTC)
+    since = _since(parsed.text("since"), now) if "since" in parsed.given else None
+    unread, errors = list[str](), list[str]()
+    for kinds, read in _readers(api, ACL(parsed, environ)).items():
+        try:
+            rows += list(read())
+        except CommandFailed as exc:
+            unread += kinds
+            errors.append(str(exc))
+    try:
+        # After the objects: an edit during the review must not leave its object marked as unchanged.
+        record = since and _read_record(api, since)
+    except CommandFailed as exc:
+        record = since and _Record(since)
+        errors.append(str(exc))
+    try:
+        problems = _health(parsed, environ)
+    except CommandFailed as exc:
+        errors.append(str(exc))
+    report = {
+        "Since": since and _time(since),
+        "Doubt": record.doubt if record else "",
+        "Objects": _objects(rows, unread, record),
+        "Unread": unread,
+        "Problems": problems,
+    }
+    show(parsed, report, lambda found: "\n".join(_lines(found)))
+    for each in errors:
+        complain(each)
+    return int(bool(errors))
+
+
+def _lines(report: Any) -> Iterator[str]:
+    empty, hidden = [], 0
+    for title, remedy, kinds in _SECTIONS:
+        found = [each for each in report["Objects"] if each["Kind"] in kinds]
+        shown = [each for each in found if each["Change"] != "unchanged" or each["Kind"] == MANAGEMENT]
+        is_unread = any(kind in report["Unread"] for kind in kinds)
+        hidden += len(found) - len(shown)
+        if shown or is_unread:
+            yield f"{title}: {'NOT READ' if is_unread else len(found)}  (caserver {remedy})"
+            yield from (line for each in shown for line in _object_lines(each))
+        elif not found:
+            empty.append(title.lower())
+    yield from [f"None: {', '.join(empty)}"] if empty else ()
+    yield from _health_lines(report["Problems"])
+    if report["Since"]:
+        yield f"Marks count from {report['Since']}. Unchanged and not shown: {hidden}. Servers have no times."
+    if report["Doubt"]:
+        yield f"Check each unknown object yourself: {report['Doubt']}"
+
+
+def _object_lines(found: Any) -> Iterator[str]:
+    mark = f"{found['Change']:10}" if found["Change"] else ""
+    text, (facts, *more) = found["Description"], found["Facts"]
+    text = text and f'"{text[:_DESCRIPTION_MAX]}{"..." * (len(text) > _DESCRIPTION_MAX)}"'
+    when = f"({found['ChangedAt']})" if found["Change"] in ("changed", "gone") else ""
+    yield f"  {mark}{'  '.join(filter(None, (found['ID'], facts, when, text)))}"
+    yield from (f"    {' ' * len(mark)}{each}" for each in more)
+
+
+def _health_lines(problems: list[Any] | None) -> Iterator[str]:
+    summary = "NOT READ" if problems is None else "see below" if problems else "no problem"
+    yield f"Health: {summary}  (caserver connect ca doctor)"
+    for each in problems or ():
+        yield f"{'WARN' if each['IsWarning'] else 'FAIL':6}{each['Name']}: {each['Result']}"
+
+
+COMMANDS = (
+    Command(
+        words="operator review",
+        description="Show everything that an intruder may have changed, the most dangerous first. These are management "
+        "tokens, servers, settings, roots, partners, logins, policies, other tokens, hosts, grants and denials. Each "
+        "heading has the command that ends or corrects its objects. Ordinary tokens of hosts are left out. The exit code "
+        "is 1 if a part cannot be read.\n\n"
+        "With -since, each object is new, changed, gone, unchanged or unknown, and only unchanged management tokens are "
+        "shown. The times are those of the leader's clock, so allow a margin. After a restore, no object counts as "
+        "unchanged. A thief who controlled the leader can have falsified the times.",
+        example="caserver operator review -since=7d",
+        flags=api_flags(
+            Flag(
+                "since",
+                "Show the changes since a time, such as 2026-03-01T08:00Z, or in a duration, such as 36h or 7d. A time "
+                "without a zone is local.",
+                placeholder="time",
+                kind=Kind.TEXT,
+            ),
+            format_flag("text", "json"),
+        ),
+        run=_review,
+    ),
+)

@@ -1,0 +1,65 @@
+"""``operator review`` and ``acl token replace -delete-others``, with a real leader."""
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from caserver.cli.management import ANONYMOUS
+from tests.contract.acl_world import MASTER, get, made_token, put
+from tests.contract.revoking import read
+from tests.features.federation import commands_test as federation_test
+from tests.features.hosts import commands_test as hosts_test
+from tests.features.hosts.api_test import KEY, OTHER_KEY, join, made, proof
+
+net, world, run = federation_test.net, federation_test.world, hosts_test.run
+
+GLOBAL = [{"Name": "global-management"}]
+
+
+async def joined(world, name, key=KEY):
+    """Return the ID of a new host, and its token."""
+    host = await made(world, "web", HostName=name)
+    return host["ID"], read(await join(world, proof(world, key), host["JoinToken"]))
+
+
+async def test_the_review_is_short_and_begins_with_every_kind_of_management_token(net, world, run):
+    eu = await net.cluster("eu")
+    read(await net.hosts["us.test"].add(eu))
+    keys = KEY, OTHER_KEY, ec.generate_private_key(ec.SECP256R1())
+    (_, plain), (_, raised), _ = [await joined(world, f"web-{number}", key) for number, key in enumerate(keys)]
+    read(await put(world, f"/v1/acl/token/{raised['AccessorID']}", {"Local": True, "Policies": GLOBAL}))
+    read(await put(world, f"/v1/acl/token/{ANONYMOUS}", {"Policies": GLOBAL}))
+    hidden = await made_token(world, '# read only\noperator = "write"', Description="token of a host\n" * 50)
+    harmless = await made_token(world, '# acl = "write"\noperator = "read"', Description="Initial Management Token")
+
+    text = await run("operator review")
+
+    first, others = text.split("\nServers: ")
+    assert first.startswith("Management tokens: 4")
+    assert all(each in first for each in (raised["AccessorID"], hidden["AccessorID"], ANONYMOUS, "YOURS"))
+    assert (len(first.splitlines()), harmless["AccessorID"] in others, plain["AccessorID"] in text) == (5, True, False)
+    assert all(each in others for each in ("https://eu.test:8501", eu.world.node.https_ca.fingerprints[0][:32]))
+    assert len(text.splitlines()) <= 40
+
+
+async def test_only_the_new_management_token_survives(world, run, tmp_path):
+    (file := tmp_path / "token").write_text(MASTER)
+    _, of_host = await joined(world, "web-1")
+    read(await put(world, f"/v1/acl/token/{of_host['AccessorID']}", {"Local": True, "Policies": GLOBAL}))
+    managers = [await made_token(world, rules) for rules in ('acl = "write"', 'operator = "write"')]
+    reader = await made_token(world, 'operator = "read"')
+    read(await put(world, f"/v1/acl/token/{ANONYMOUS}", {"Policies": [*GLOBAL, *reader["Policies"]]}))
+
+    assert managers[0]["AccessorID"] in await run(f"acl token replace -token-file={file}")
+    await run(f"acl token replace -token-file={file} -delete-others")
+
+    for secret in (MASTER, *(each["SecretID"] for each in (of_host, *managers))):
+        assert "ACL not found" in (await get(world, "/v1/acl/token/self", secret)).text
+    assert [(await get(world, "/v1/acl/tokens", each)).status for each in (file.read_text().strip(), "")] == [200, 403]
+    assert [(await get(world, "/v1/connect/ca/status", each)).status for each in (reader["SecretID"], "")] == [200, 200]
+
+
+@pytest.mark.parametrize(
+    ("since", "says"), [("", "such as 36h"), ("yesterday", "such as 36h"), ("2999-01-01", "future")]
+)
+async def test_a_wrong_time_is_refused(run, since, says):
+    assert says in await run(f"operator review -since={since}", 1)
