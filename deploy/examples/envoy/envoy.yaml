@@ -1,5 +1,6 @@
 # A sidecar. The service "shop" connects to port 8446; the application reaches "web" at 127.0.0.1:9000.
-# With partners, use the secret ALL in place of ROOTCA, and exact with whole IDs: a suffix also fits their services.
+# Replace TRUST_DOMAIN by yours, which `caserver connect ca status` shows, and dc1 by your datacenter.
+# With partners, use the secret ALL in place of ROOTCA, and add their IDs. Keep exact: a suffix also fits their services.
 node: {id: orders, cluster: orders}  # Envoy requires both; any name will do
 static_resources:
   listeners:
@@ -23,7 +24,7 @@ static_resources:
               validation_context_sds_secret_config: {name: ROOTCA, sds_config: *agent}
               default_validation_context:
                 match_typed_subject_alt_names:  # without this, every service of the mesh may connect
-                - {san_type: URI, matcher: {suffix: /svc/shop}}
+                - {san_type: URI, matcher: {exact: "spiffe://TRUST_DOMAIN/ns/default/dc/dc1/svc/shop"}}
       filters:
       - name: tcp
         typed_config:
@@ -57,7 +58,8 @@ static_resources:
           combined_validation_context:
             validation_context_sds_secret_config: {name: ROOTCA, sds_config: *agent}
             default_validation_context:
-              match_typed_subject_alt_names: [{san_type: URI, matcher: {suffix: /svc/web}}]
+              match_typed_subject_alt_names:
+              - {san_type: URI, matcher: {exact: "spiffe://TRUST_DOMAIN/ns/default/dc/dc1/svc/web"}}
   - name: caserver  # the workload agent
     load_assignment:
       cluster_name: caserver

@@ -22,6 +22,10 @@ func fromFiles(*tls.ClientHelloInfo) (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	own, err := x509.ParseCertificate(certificate.Certificate[0])
+	if err != nil {
+		return nil, err
+	}
 	pem, err := os.ReadFile(files + "/roots.pem")
 	if err != nil {
 		return nil, err
@@ -32,17 +36,18 @@ func fromFiles(*tls.ClientHelloInfo) (*tls.Config, error) {
 		Certificates:     []tls.Certificate{certificate},
 		ClientAuth:       tls.RequireAndVerifyClientCert,
 		ClientCAs:        roots,
-		VerifyConnection: onlyShop,
+		VerifyConnection: only("spiffe://" + own.URIs[0].Host + "/ns/default/dc/dc1/svc/shop"),
 	}, nil
 }
 
-func onlyShop(connection tls.ConnectionState) error {
-	for _, id := range connection.PeerCertificates[0].URIs {
-		if id.Path == "/ns/default/dc/dc1/svc/shop" {
-			return nil
+// only compares the whole SPIFFE ID: another trust domain may have a service with the same path.
+func only(id string) func(tls.ConnectionState) error {
+	return func(connection tls.ConnectionState) error {
+		if ids := connection.PeerCertificates[0].URIs; len(ids) != 1 || ids[0].String() != id {
+			return errors.New("the client is not " + id)
 		}
+		return nil
 	}
-	return errors.New("the client is not shop")
 }
 
 func main() {

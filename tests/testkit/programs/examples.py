@@ -22,6 +22,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from cryptography import x509
+
+from caserver.pki.certificates import load_certificate
 from tests.testkit.doubles.scripted_tcp import serving
 from tests.testkit.processes.cluster import LOOPBACK, ROOT, Node, free_ports, give_back, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
@@ -30,6 +33,7 @@ EXAMPLES = ROOT / "deploy" / "examples"
 JOINS = 'join_file = "/etc/caserver/join"\nstate_dir = "/var/lib/caserver-workload"'
 PORTS = (2379, 2380, 5432, 8443, 8444, 8445, 8446, 8447, 8883, 9000, 9001)  # in the examples
 ENVOY = Path(sys.executable).with_name("envoy")
+ENVOY_PEER = '{san_type: URI, matcher: {exact: "spiffe://TRUST_DOMAIN/ns/default/dc/dc1/svc/%s"}}'
 POSTGRESQL = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql/bin"))
 # Users in the examples that this machine does not have
 STRANGERS = {"payments", "envoy"} | ({"postgres", "etcd", "mosquitto"} - {each.pw_name for each in pwd.getpwall()})
@@ -227,8 +231,15 @@ def run_go(machine: Machine) -> None:
 
 
 def run_envoy(machine: Machine) -> None:
+    """Start Envoy. Unless the test has named the peers, they get the trust domain of a leaf in the machine's files."""
+    file = machine.example("envoy/envoy.yaml")
+    if "//TRUST_DOMAIN/" in (text := file.read_text()):
+        leaf = load_certificate(min(machine.directory.glob("run/*/cert.pem")).read_text())
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        (uri,) = names.get_values_for_type(x509.UniformResourceIdentifier)
+        file.write_text(text.replace("TRUST_DOMAIN", uri.split("/")[2]))
     options = ("--concurrency", "1", "--use-dynamic-base-id", "--log-level", "warning")
-    machine.run("envoy", ENVOY, "-c", machine.example("envoy/envoy.yaml"), *options)
+    machine.run("envoy", ENVOY, "-c", file, *options)
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from caserver.client.foreign_files import NO_ROOT
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.processes.netns import Networks
 from tests.testkit.processes.region import Region
-from tests.testkit.programs.examples import Machine, application, run_envoy
+from tests.testkit.programs.examples import ENVOY_PEER, Machine, application, run_envoy
 from tests.testkit.traffic.callers import ANSWERS_WITHIN, HTTP
 from tests.testkit.traffic.service_mesh import FULL
 from tests.testkit.trials.federation import spiffe_service
@@ -56,8 +56,8 @@ class Host:
         matchers = [f"{{san_type: URI, matcher: {{exact: '{each}'}}}}" for each in peers]
         texts = {
             "ROOTCA": "ALL",
-            "{san_type: URI, matcher: {suffix: /svc/shop}}": f"\n{' ' * 16}- ".join(matchers),
-            "{san_type: URI, matcher: {suffix: /svc/web}}": ", ".join(matchers),
+            ENVOY_PEER % "shop": f"\n{' ' * 16}- ".join(matchers),
+            ENVOY_PEER % "web": f"\n{' ' * 14}- ".join(matchers),
             "web.internal, port_value: 8443": f"{LOOPBACK}, port_value: {relay[ENVOY]}",
             "8080": str(stack.enter_context(application())),
         }

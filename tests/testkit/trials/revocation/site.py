@@ -23,7 +23,7 @@ from tests.testkit.processes.cluster import LOOPBACK, wait_for
 from tests.testkit.processes.region import Region
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs import examples
-from tests.testkit.programs.examples import Machine, application, run_envoy, run_nginx, run_postgresql
+from tests.testkit.programs.examples import ENVOY_PEER, Machine, application, run_envoy, run_nginx, run_postgresql
 from tests.testkit.traffic.callers import HTTP, POSTGRESQL, Dialogue, converse, shake, wait_until_accepted
 from tests.testkit.traffic.service_mesh import ENDPOINT, ENVOY, FULL, NGINX, UPSTREAM
 from tests.testkit.trials.fortnight.peers import Files
@@ -186,8 +186,8 @@ class Site:
         texts = {
             "UpstreamTlsContext\n": FULL["UpstreamTlsContext\n"],
             "ROOTCA": "ALL",
-            "{san_type: URI, matcher: {suffix: /svc/shop}}": f"\n{' ' * 16}- ".join(matchers),
-            "{san_type: URI, matcher: {suffix: /svc/web}}": ", ".join(matchers),
+            ENVOY_PEER % "shop": f"\n{' ' * 16}- ".join(matchers),
+            ENVOY_PEER % "web": f"\n{' ' * 14}- ".join(matchers),
             _CHECKS: _CHECKS.replace("match", f"crl: {{filename: crl.pem}}\n{' ' * 16}match"),
         }
         regions = {"orders": self.us} | ({"billing": self.eu} if self.has_partner else {})
