@@ -24,7 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 from msgspec import Struct
 
 from caserver.common.environment import PrivateKey
-from caserver.common.text.pem import certificates
+from caserver.common.text.forms import certificates
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.former import keep_names

@@ -15,7 +15,8 @@ from cryptography import x509
 from msgspec import Struct, field
 
 from caserver.common.text.fields import ROOT_ID_SHOWN, Secret
-from caserver.common.text.pem import certificates
+from caserver.common.text.forms import WrongForm, certificates
+from caserver.common.text.pem import NO_PEM
 from caserver.common.text.quoting import last_argument
 from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
@@ -175,7 +176,12 @@ def check_certificate(
     """Check a leaf with its chain, as a service presents it, its private key, and the name that its clients use."""
     try:
         given = [load_certificate(block) for block in certificates(pem)]
-    except (ValueError, InvalidConfig):
+    except WrongForm as exc:
+        problem = "there is no readable certificate in PEM" if exc.cause == NO_PEM else exc.cause
+        return [
+            Check("leaf", problem, f"{exc.remedy}; or use the file that this command writes: {_GET_LEAF} SERVICE", now)
+        ]
+    except InvalidConfig:
         given = []
     leaf = next((each for each in given if not _is_ca(each)), None)
     if leaf is None:

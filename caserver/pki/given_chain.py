@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import warnings
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
@@ -11,7 +10,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec import Struct
 
-from caserver.common.text import pem
+from caserver.common.text import forms
 from caserver.common.text.fields import format_go_duration
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
@@ -21,6 +20,7 @@ from caserver.pki.certificates import (
     is_issued_by,
     key_id,
     load_certificate,
+    read_first,
     to_pem,
     unreadable_part,
 )
@@ -31,7 +31,6 @@ from caserver.pki.paths import has_strong_hash, path_faults
 from caserver.pki.spiffe import signing_uri
 
 CERTIFICATES_MAX = 20
-_UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion)
 # Stands for the subjects that we choose: of leaves, of generated roots, and of intermediates in Vault.
 _OUR_SUBJECT = x509.DirectoryName(x509.Name.from_rfc4514_string("CN=mesh"))
 
@@ -54,33 +53,23 @@ class GivenChain(Struct, frozen=True):
 
 
 def read_chain(text: str) -> list[str]:
-    """Return the certificates of PEM text, also those inside PKCS#7; ValueError if there is none, or one is damaged."""
-    found = dict.fromkeys(each for block in pem.certificate_blocks(text) for each in _unpacked(block))
+    """Return the certificates of a text in any form; ValueError if there is none, or one is damaged."""
+    found = forms.certificates(text)
     if len(found) > CERTIFICATES_MAX:
         raise ValueError(f"there are {len(found)} certificates; the limit is {CERTIFICATES_MAX}")
-    return list(found)
+    return [*dict.fromkeys(map(_readable, found))]
 
 
-def _unpacked(block: pem.Block) -> list[str]:
+def _readable(certificate_pem: str) -> str:
     try:
-        found = _parsed(base64.b64decode(block.body, validate=True))
-    except _UNREADABLE:
-        raise ValueError("a block is damaged, or is neither a certificate nor PKCS#7") from None
-    if problem := next(filter(None, map(unreadable_part, found)), None):
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # about invalid serial numbers: ``operator_root`` refuses them
+            certificate = read_first(certificate_pem)
+    except ValueError:
+        raise forms.WrongForm("a block is damaged, or is neither a certificate nor PKCS#7") from None
+    if problem := unreadable_part(certificate):
         raise UnreadablePart(problem)
-    return [*map(to_pem, found)]
-
-
-def _parsed(der: bytes) -> list[x509.Certificate]:
-    """Try both forms, whatever the label: Microsoft's CA writes CERTIFICATE above PKCS#7."""
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # about BER, which is usual in PKCS#7
-        try:
-            return [x509.load_der_x509_certificate(der)]
-        except ValueError:
-            from cryptography.hazmat.primitives.serialization import pkcs7  # noqa: PLC0415 - loads the package email
-
-            return pkcs7.load_der_pkcs7_certificates(der)
+    return to_pem(certificate)
 
 
 def with_key(pems: Sequence[str], public_key: object) -> list[str]:

@@ -16,6 +16,7 @@ from cryptography import x509
 
 from caserver.common.environment import PrivateKey
 from caserver.common.text.fields import Fault
+from caserver.common.text.forms import WrongForm
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
@@ -138,6 +139,8 @@ def _reading_remedy(pem: str) -> str:
     except ValueError as exc:
         if isinstance(exc, UnreadablePart):
             return "use another one"
+        if isinstance(exc, WrongForm):
+            return str(exc)
     return "give one root certificate in PEM"
 
 

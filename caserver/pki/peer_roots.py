@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.common.text.fields import Secret
-from caserver.common.text.pem import certificates
+from caserver.common.text.forms import certificates
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to

@@ -11,9 +11,10 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
-from caserver.common.text import pem
+from caserver.common.text import forms, pem
 from caserver.common.text.fields import Secret
 from caserver.pki.certificates import uri_sans
+from caserver.pki.spiffe import domain_of
 from caserver.pki.x509_svid import svid_id
 
 TLS13 = ssl.TLSVersion.TLSv1_3
@@ -119,12 +120,33 @@ def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
                 found = svid_id(self.getpeercert(binary_form=True))
             except ValueError as exc:
                 raise ssl.SSLCertVerificationError(str(exc)) from None
-            if found != spiffe_id:
+            if _folded(found) != _folded(spiffe_id):
                 raise ssl.SSLCertVerificationError(f"the server is {found}, not {spiffe_id}")
 
     context = client_context(None, None, ca_pems=ca_pems, minimum=TLS12)
     context.sslobject_class = Checked
     return context
+
+
+def _folded(spiffe_id: str) -> tuple[str | None, list[str]]:
+    """Return trust domain and path. Only the path depends on case."""
+    return domain_of(spiffe_id), spiffe_id.split("/", 3)[3:]
+
+
+def refused_chains(context: ssl.SSLContext) -> list[str]:
+    """Return a list that receives the certificates (PEM) of each server that a client on an event loop refuses from now on."""
+    found: list[str] = []
+
+    class Noting(context.sslobject_class):  # type: ignore[name-defined,misc]
+        def do_handshake(self) -> None:
+            try:
+                super().do_handshake()
+            except ssl.SSLCertVerificationError:
+                found.append(presented_chain(self))
+                raise
+
+    context.sslobject_class = Noting
+    return found
 
 
 def _with_minimum(context: ssl.SSLContext, minimum: ssl.TLSVersion) -> ssl.SSLContext:
@@ -140,12 +162,12 @@ def _with_minimum(context: ssl.SSLContext, minimum: ssl.TLSVersion) -> ssl.SSLCo
 def _trust(context: ssl.SSLContext, ca_pems: Iterable[str]) -> None:
     """Make every certificate a trust anchor, as Go and curl do. OpenSSL alone would demand the root above an issuing CA."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if clean := "".join(each for text in ca_pems for each in pem.certificates(text)):
+    if clean := "".join(each for text in ca_pems for each in forms.certificates(text)):
         context.load_verify_locations(cadata=clean)
 
 
 def _load_identity(context: ssl.SSLContext, cert_chain_pem: str, key_pem: Secret) -> None:
-    clean = "".join((pem.private_key(key_pem.reveal()), *pem.certificates(cert_chain_pem)))
+    clean = "".join((pem.private_key(key_pem.reveal()), *forms.certificates(cert_chain_pem)))
     descriptor = _file_in_memory()
     with os.fdopen(descriptor, "wb") as memory:
         memory.write(clean.encode())
@@ -177,10 +199,10 @@ def verified_root(connection: ssl.SSLObject | ssl.SSLSocket) -> bytes | None:
     return ssl.PEM_cert_to_DER_cert(found[-1].public_bytes()) if found else None
 
 
-def presented_chain(connection: ssl.SSLSocket) -> str:
+def presented_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
     """Return the certificates (PEM) that the peer presented, even if the handshake failed after that."""
     # Python 3.13 offers this as ``get_unverified_chain``.
-    found = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
+    found = connection._sslobj.get_unverified_chain()  # type: ignore[union-attr]  # noqa: SLF001
     return "".join(each.public_bytes() for each in found or ())
 
 

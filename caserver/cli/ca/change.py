@@ -30,6 +30,7 @@ _PLAN = "/v1/connect/ca/plan"
 _FAILURE = "Error setting CA configuration"
 _NUMBER = re.compile(r"(0|[1-9][0-9]*)(\.[0-9]+)?")
 _SECRET_KEY = re.compile(r"(?:authmethod\.params\.)?(?:token|privatekey|secretid|password|jwt)\b")  # folded
+_PEM_KEYS = ("rootcert", "privatekey", "cacert")  # folded
 _WORDS = {"": None, "true": True, "false": False}
 
 
@@ -79,7 +80,7 @@ def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    from caserver.pki.given_chain import UnreadablePart, read_chain  # noqa: PLC0415 - slow to load
+    from caserver.pki.given_chain import read_chain  # noqa: PLC0415 - slow to load
 
     if not parsed.arguments:
         raise UsageError("name the file with the certificates: caserver connect ca install-chain chain.pem")
@@ -89,9 +90,7 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
         try:
             chain += read_chain(text)  # a key in the file stays on this machine
         except ValueError as exc:
-            remedy = "; give certificates as PEM, DER or PKCS#7; `openssl pkcs12 -nokeys` converts PKCS#12"
-            is_clear = isinstance(exc, UnreadablePart) or str(exc) == ignored_in_chain(text)
-            raise CommandFailed(f"Error parsing {name}: {exc}{'' if is_clear else remedy}") from exc
+            raise CommandFailed(f"Error parsing {name}: {exc}") from exc
         if ignored := ignored_in_chain(text):
             complain(f"Warning: {name}: {ignored}")
     return _change(Parsed(parsed.given, ()), environ, "install-chain", "Chain installed!", body="".join(chain).encode())
@@ -191,7 +190,7 @@ def _setting(word: str) -> tuple[str, object]:
             checked_path(value[1:], any_form=bool(_SECRET_KEY.fullmatch(fold(key))))
         except NotAPath as exc:
             raise CommandFailed(f"Error reading file of {key}: {exc.strerror}; {exc.remedy}") from None
-        return key, text_of(value[1:], "file")
+        return key, text_of(value[1:], "file", may_be_der=fold(key) in _PEM_KEYS)
     if value and ("." in key or fold(key) == fold("KeyLabel")):  # texts that may look like numbers
         return key, value
     if _NUMBER.fullmatch(value):

@@ -184,7 +184,7 @@ def _document(api: API, path: str, **query: str) -> Any:
 
 
 def _read(parsed: Parsed, flag: str) -> str:
-    return text_of(parsed.text(flag), f"-{flag}")
+    return text_of(parsed.text(flag), f"-{flag}", may_be_der=True)
 
 
 def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now: datetime) -> list[Check]:

@@ -12,6 +12,7 @@ import logging
 import re
 import sys
 import traceback
+import warnings
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -188,6 +189,8 @@ def _bridge_logging(level: int) -> None:
     root = logging.getLogger()
     root.handlers = [_Bridge()]
     root.setLevel(level)
+    if not sys.warnoptions:  # Python's warnings are for developers, who can ask for them with -W, and are not JSON
+        warnings.simplefilter("ignore")
     # What libraries log as INFO is DEBUG here.
     for name in ("aiohttp", "asyncio", "pysyncobj"):
         logging.getLogger(name).setLevel(logging.DEBUG if level <= logging.DEBUG else logging.WARNING)

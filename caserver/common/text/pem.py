@@ -15,8 +15,11 @@ from caserver.common.text.quoting import first_few
 
 CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE")
 PKCS7_LABELS = ("PKCS7", "CMS", "PKCS #7 SIGNED DATA")
+TRUSTED_LABEL = "TRUSTED CERTIFICATE"
+_CHAIN_LABELS = (*CERTIFICATE_LABELS, TRUSTED_LABEL, *PKCS7_LABELS)
 REQUEST_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
 KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRIVATE KEY")
+NO_PEM = "no PEM-encoded data found"  # Consul's text
 
 # A block in a comment is disabled; base64 may begin with //. For OpenSSL and Go, any text before BEGIN disables a certificate.
 _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
@@ -74,7 +77,12 @@ def certificates(text: str) -> list[str]:
 
 def certificate_blocks(text: str) -> list[Block]:
     """Return the blocks of a chain. Unlike ``certificates``, also read PKCS#7, and the table that Vault prints."""
-    return _certificates(_TABLE_KEY.sub("", text), (*CERTIFICATE_LABELS, *PKCS7_LABELS))
+    return _certificates(_TABLE_KEY.sub("", text), _CHAIN_LABELS)
+
+
+def has_certificate_blocks(text: str) -> bool:
+    """Return whether ``certificate_blocks`` finds a block, or the beginning of one."""
+    return any(each.label in _CHAIN_LABELS for each in _enabled(_TABLE_KEY.sub("", text)))
 
 
 def ignored_in_chain(text: str) -> str | None:
@@ -90,7 +98,7 @@ def _certificates(text: str, labels: Container[str]) -> list[Block]:
 
 
 def _ignored(text: str) -> str | None:
-    marks = tuple(f"-----BEGIN {label}-----" for label in (*CERTIFICATE_LABELS, *PKCS7_LABELS))
+    marks = tuple(f"-----BEGIN {label}-----" for label in _CHAIN_LABELS)
     lines = enumerate(text.split("\n"), 1)
     found = [str(number) for number, line in lines if line.rstrip().endswith(marks) and _DISABLED.match(line)]
     if not found:
@@ -131,9 +139,7 @@ def _enabled(text: str) -> list[Block]:
 def _of_kind(given: list[Block], labels: Container[str], kind: str) -> list[Block]:
     found = [each for each in given if each.label in labels]
     if not found:
-        raise ValueError(
-            f"there is no {kind}, but a PEM block {given[0].label}" if given else "no PEM-encoded data found"
-        )
+        raise ValueError(f"there is no {kind}, but a PEM block {given[0].label}" if given else NO_PEM)
     if not all(each.is_whole for each in found):
         raise ValueError(f"a {kind} is cut off before its END line")
     return found

@@ -5,8 +5,6 @@ People also give a secret in place of the path of its file. ``checked_path`` ref
 
 from __future__ import annotations
 
-import base64
-import codecs
 import os
 import re
 import shlex
@@ -15,16 +13,12 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import BinaryIO, NoReturn
 
-from caserver.common.text import pem
+from caserver.common.text import forms, pem
 from caserver.common.text.fields import REDACTED, Fields, Secret
+from caserver.common.text.forms import decode as decode  # noqa: PLC0414 - for the readers of other text
 
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 _CONTENT_MAX = 4096  # characters that are searched in place of a path
-_MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
-)
-_DER = (b"\x30\x81", b"\x30\x82", b"\x30\x77\x02")  # a long SEQUENCE, or an EC key on P-256
 _STRING = re.compile(r'"(?>(?:[^"\\]|\\.)*)(")?')  # also one that does not end
 _COMMENT = re.compile(r"(?<!\S)(?:#|//|/\*)")
 # Forms that no path has. The first four are also found behind a directory, which a caller may have put in front.
@@ -125,28 +119,24 @@ def read_text(
 
 
 def as_text(raw: bytes, path: Path | str, *, may_be_empty: bool = False, may_be_der: bool = False) -> str:
-    """Like ``read_text``, for the content of a file."""
-    text = (may_be_der and der_as_pem(raw)) or decode(raw)
+    """Like ``read_text``, for the content of a file. With ``may_be_der``, DER and bare base64 become PEM."""
+    try:
+        binary = forms.binary_as_pem(raw)
+        text = binary or (forms.unwrapped(decode(raw)) if may_be_der else decode(raw))
+    except forms.WrongForm as exc:
+        raise _wrong(path, exc) from None
+    if binary and not may_be_der:
+        kind = pem.blocks(binary)[0].label
+        raise Unreadable(path, f"it is binary: {kind} in DER", "check that this is the right file")
     if problem := _encoding_problem(text):
-        if raw.startswith(_DER):
-            remedy = f"openssl x509 -inform DER -in {shlex.quote(str(path))} (pkey for a key, req for a CSR); or with openssl pkcs12 -nodes"
-            raise Unreadable(path, "it is binary, such as DER or PKCS#12, not PEM", f"convert it with: {remedy}")
         raise Unreadable(path, problem, "save it as UTF-8")
     if not (may_be_empty or text.strip()):
         raise Unreadable(path, "it is empty", "check the command that wrote it")
     return text
 
 
-def der_as_pem(raw: bytes) -> str | None:
-    """Return a binary certificate or PKCS#7 as a PEM block; None for text."""
-    return pem.Block("PKCS7", base64.b64encode(raw).decode()).pem if raw.startswith((*_DER, b"\x30\x80")) else None
-
-
-def decode(raw: bytes) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, without the byte order mark and with line feeds. Invalid bytes become U+FFFD."""
-    unmarked = "utf-16-be" if raw[:1] == b"\0" else "utf-16-le" if raw[1:2] == b"\0" else "utf-8"
-    encoding = next((name for marks, name in _MARKS if raw.startswith(marks)), unmarked)
-    return raw.decode(encoding, "replace").lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+def _wrong(path: Path | str, refusal: forms.WrongForm) -> Unreadable:
+    return Unreadable(path, refusal.cause, refusal.remedy.replace(" FILE", f" {shlex.quote(str(path))}"))
 
 
 def _encoding_problem(text: str) -> str | None:
@@ -164,14 +154,14 @@ def _encoding_problem(text: str) -> str | None:
 
 
 def read_certificates(path: Path) -> str:
-    """Return the certificates in a file as clean PEM; Unreadable if there is none."""
-    return _certificates(path, read_text(path))
+    """Return the certificates in a file of any form as clean PEM; Unreadable if there is none."""
+    return _certificates(path, read_text(path, may_be_der=True))
 
 
 def read_key(path: Path) -> Secret:
     """Return the private key in a file as clean PEM; Unreadable unless there is exactly one."""
     remedy = f"give one unencrypted key in PEM, as `openssl pkey -in {shlex.quote(str(path))}` prints it"
-    text = read_text(path)
+    text = read_text(path, may_be_der=True)
     try:
         return Secret(pem.private_key(text))
     except ValueError as exc:
@@ -184,8 +174,18 @@ def read_directory(directory: Path) -> str:
         files = sorted(each for each in directory.iterdir() if each.is_file())
     except OSError as exc:
         _refuse(directory, exc)
-    texts = ((each, read_text(each, may_be_empty=True)) for each in files)
-    return "".join(_certificates(path, text) for path, text in texts if pem.has_certificate(text))
+    return "".join(map(_certificates_if_any, files))
+
+
+def _certificates_if_any(path: Path) -> str:
+    """Pass over the keys, CRLs and notes that lie beside certificates, but not over a certificate that is cut off."""
+    text = read_text(path, may_be_empty=True, may_be_der=True)
+    try:
+        return _certificates(path, text)
+    except Unreadable:
+        if pem.has_certificate(text):
+            raise
+    return ""
 
 
 def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
@@ -199,6 +199,6 @@ def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
 
 def _certificates(path: Path, text: str) -> str:
     try:
-        return "".join(pem.certificates(text))
-    except ValueError as exc:
-        raise Unreadable(path, str(exc), "give a file with certificates in PEM") from None
+        return "".join(forms.certificates(text))
+    except forms.WrongForm as exc:
+        raise _wrong(path, exc) from None

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from caserver.common.environment import epoch_seconds
 from caserver.common.net.signs_of_life import DIGEST
+from caserver.common.text import forms
 from caserver.common.text.fields import Secret
-from caserver.common.text.text_files import decode, der_as_pem
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
 from caserver.pki import bundle_list, effect_report
 from caserver.pki.certificates import load_certificate
@@ -283,7 +283,10 @@ async def install_chain(node: NodeView, call: Call) -> Reply:
         require_level(node.log.state, node.log.leadership, ROOTS_LEVEL, "the return of a withdrawn root")
         options["allow_withdrawn_root"] = True
     without = call.options.flag("without-cross-signing")
-    text = der_as_pem(call.body) or decode(call.body)
+    try:
+        text = forms.text_of(call.body)
+    except forms.WrongForm as exc:
+        raise InvalidRequest(f"the chain is not usable: {exc}") from None
     return await _planned(node, call, InstallChain(chain=text, without_cross_signing=without, **options))
 
 
