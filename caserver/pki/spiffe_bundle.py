@@ -9,7 +9,8 @@ import base64
 import re
 import ssl
 import warnings
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network
@@ -20,12 +21,12 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Meta, Struct
-from msgspec.structs import replace
 
-from caserver.common.text import pem, untrusted_json
+from caserver.common.text import forms, pem
+from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidConfig
 from caserver.pki import jws, tls
-from caserver.pki.certificates import extension, load_certificate, public_key_der, read_all
+from caserver.pki.certificates import extension, is_issued_by, load_certificate, named_domains, public_key_der
 from caserver.pki.chain import named
 from caserver.pki.der import elements
 from caserver.pki.jwt_key import JWTKey
@@ -36,6 +37,8 @@ from caserver.pki.paths import oid_problems
 
 BUNDLE_MAX = 64 << 10  # bytes of all roots and keys as DER
 _KEY_ID_MAX = 256  # characters
+_SHOWN = 3  # faults in one message
+REFUSED = "has a root that programs would refuse"
 _TYPES = ("EC", "RSA")
 _SEQUENCE = 0x30
 # What Go reads. Strings by their tag: UTF8, Numeric, Printable, T61, IA5 and BMP.
@@ -61,83 +64,225 @@ class Contents(Struct, frozen=True):
     jwt_keys: tuple[JWTKey, ...]
     sequence: int | None = None
     refresh_hint: int | None = None
-    fault: str = ""  # why a root is left out
+    faults: tuple[str, ...] = ()  # what is left out although the partner needs it, and why
+    ignored: tuple[str, ...] = ()  # what is left out because it is meant for others
+
+    @property
+    def fault(self) -> str:
+        """All faults in one text, which continues "the bundle"."""
+        return "; it ".join(self.faults[:_SHOWN]) + ("; it has more faults" if self.faults[_SHOWN:] else "")
 
 
-class _Document(Struct, frozen=True):
-    keys: list[dict[str, Any]] | None  # Go writes null for none
+class Owner(Struct, frozen=True):
+    """The trust domain whose bundle is read."""
+
+    domain: str
+    # The other trust domains whose roots count for it. None at the first reading, which decides that.
+    upstreams: frozenset[str] | None = None
+    jwt_keys: tuple[JWTKey, ...] = ()  # of its last bundle
+
+
+class _Numbers(Struct, frozen=True):
     spiffe_sequence: Annotated[int, Meta(ge=0)] | None = None
     spiffe_refresh_hint: Annotated[int, Meta(ge=0)] | None = None
 
 
-def read_file(text: str) -> Contents:
-    """Read a bundle, or roots in PEM; ValueError says what is wrong."""
-    if text.lstrip().startswith("{"):
-        found = read_bundle(text)
-    elif pem.blocks(text):
-        found = checked([each.public_bytes(Encoding.DER) for each in read_all(text)], ())
-    else:
-        raise ValueError("is neither a SPIFFE bundle in JSON nor certificates in PEM")
-    if found.fault or not (found.roots or found.jwt_keys):
-        raise ValueError(found.fault or "has no usable root or key")
+def read_file(text: str, owner: Owner | None = None) -> Contents:
+    """Like ``read_bundle``, for an operator, who can correct a root that programs would refuse."""
+    found = read_bundle(text, owner)
+    if refused := [each for each in found.faults if each.startswith(REFUSED)]:
+        raise ValueError(refused[0])
+    require_keys(found)
     return found
 
 
-def read_bundle(text: str) -> Contents:
-    """Read a bundle in JSON; ValueError says what is wrong. Entries of unknown type or use are ignored."""
+def require_keys(found: Contents) -> None:
+    """Raise ValueError if a bundle trusts nobody."""
+    if not (found.roots or found.jwt_keys):
+        raise ValueError("; it ".join(("has no usable root or key", *found.faults[:_SHOWN], *found.ignored)))
+
+
+def read_bundle(text: str, owner: Owner | None = None) -> Contents:
+    """Read a bundle in any form; ValueError says what is wrong, and continues "the bundle".
+
+    An empty bundle is valid, and so is one with only unknown types or uses. Both end all trust (Trust Domain and Bundle 4.1.3).
+    """
     try:
-        document = msgspec.convert(untrusted_json.decode(text), _Document)
+        section, ignored = section_of(text, owner.domain if owner else None)
+        document = section.document or {}
+        numbers = msgspec.convert(document, _Numbers)
+        roots = [*map(_der, section.certificates), *_roots(document)]
     except ValueError as exc:
-        raise ValueError(f"is not a SPIFFE bundle: {str(exc)[:200]}") from None
-    entries = [each for each in document.keys or () if each.get("kty") in _TYPES]
-    if any("d" in each for each in entries):
-        raise ValueError("has a private key; tell its owner")
-    roots = [_root(each["x5c"]) for each in entries if each.get("use") == "x509-svid" and each.get("x5c")]
-    found = checked(roots, [_jwt_key(each) for each in entries if each.get("use") == "jwt-svid"])
-    if found.fault and not found.roots:
-        raise ValueError(found.fault)
-    return replace(found, sequence=document.spiffe_sequence, refresh_hint=document.spiffe_refresh_hint)
+        raise ValueError(f"is not a SPIFFE bundle: {exc}") from None
+    known = owner.jwt_keys if owner else ()
+    usable, faults = _usable_roots(roots)
+    own, foreign = own_roots(usable, owner) if owner else (usable, [])
+    if not own and (foreign or any(each.startswith(REFUSED) for each in faults)):
+        raise ValueError((*foreign, *faults)[0])
+    keys, key_faults = _jwt_keys(document)
+    if section.document is None and known:
+        keys, key_faults = [*known], ["has only certificates, so the former JWT keys stay until `partner add -replace`"]
+    elif foreign and not {*keys} <= {*known}:  # a key does not say to which trust domain it belongs
+        keys = [each for each in keys if each in known]
+        key_faults.append("has new JWT keys that may be of that trust domain, too")
+    fitting, limits = _fitting(keys, own, known)
+    all_faults = (*foreign, *faults, *key_faults, *limits, *_unmarked(document))
+    ignored += _ignored(document)
+    return Contents(own, fitting, numbers.spiffe_sequence, numbers.spiffe_refresh_hint, all_faults, tuple(ignored))
+
+
+def section_of(text: str, domain: str | None) -> tuple[forms.Section, list[str]]:
+    """Return the part of a text that belongs to a trust domain, and what else it has; ValueError.
+
+    A list of bundles is never merged: each of its trust domains could then sign the identities of this one.
+    """
+    found = forms.sections(text)
+    own = [each for each in found if domain in (each.domain, None)] or [each for each in found if not each.domain]
+    others = first_few([printable(each.domain[:255]) or "an unnamed one" for each in found if each not in own], 3)
+    if not own:
+        raise ValueError(f"it is of {others or 'no trust domain'}, not of {domain}; check -trust-domain and the source")
+    if len(own) > 1:
+        raise ValueError(f"it has {len(own)} bundles for this trust domain; give only one")
+    ignored = [f"has the bundles of other trust domains: {others}"] if others else []
+    if disabled := pem.ignored_in_chain(text):
+        ignored.append(f"has a disabled part: {disabled}")
+    return own[0], ignored
 
 
 def checked(roots: Iterable[bytes], jwt_keys: Iterable[JWTKey]) -> Contents:
-    """Return roots and keys in their stored order; ValueError if they are too many, or damaged.
+    """Return roots and keys in their stored order; ValueError if the roots are too many, or damaged.
 
-    A sound certificate that programs would refuse is only left out. Otherwise it would hold up every later withdrawal.
+    A faulty key, or a sound certificate that programs would refuse, is only left out. Otherwise it would hold up every later
+    withdrawal.
     """
-    found = Contents(tuple(sorted(set(roots))), tuple(sorted(set(jwt_keys), key=lambda each: each.id)))
-    size = sum(map(len, found.roots)) + sum(len(each.id) + len(each.der) for each in found.jwt_keys)
-    if size > BUNDLE_MAX:
-        raise ValueError(f"has {size} bytes of roots and keys; the limit is {BUNDLE_MAX >> 10} KiB")
-    if len({each.id for each in found.jwt_keys}) < len(found.jwt_keys):
-        raise ValueError("has two JWT keys with the same ID")
-    for key in found.jwt_keys:
-        _check_key(key)
-    faults = {der: _fault(der) for der in found.roots}
-    usable = tuple(der for der, fault in faults.items() if not fault)
-    return Contents(usable, found.jwt_keys, fault=next(filter(None, faults.values()), ""))
+    usable, faults = _usable_roots(roots)
+    keys, limits = _fitting([*jwt_keys], usable, ())
+    return Contents(usable, keys, faults=(*faults, *limits))
 
 
-def _root(chain: object) -> bytes:
+def _der(certificate: str) -> bytes:
     with suppress(ValueError):
-        if isinstance(chain, list) and isinstance(chain[0], str):  # further certificates must be ignored
-            return base64.b64decode(chain[0], validate=True)
-    raise ValueError("has a root whose x5c is not a list of certificates in base64")
+        return ssl.PEM_cert_to_DER_cert(certificate)
+    return b""  # not a readable certificate
 
 
-def _jwt_key(entry: Mapping[str, Any]) -> JWTKey:
-    key_id, der = entry.get("kid"), jws.der_of_jwk(entry)
-    if der is None or not isinstance(key_id, str):
-        raise ValueError(
-            "has a JWT key without kid, or one that is not P-256, P-384, P-521 or RSA of 2048 bits or more"
-        )
-    return JWTKey(key_id, der)
+def _roots(document: Mapping[str, Any]) -> list[bytes]:
+    if problem := forms.without_use(document):
+        raise problem
+    known = [each for each in forms.entries(document) if each.get("kty") in _TYPES]
+    if any("d" in each and each.get("use") == "x509-svid" for each in known):
+        raise ValueError("it has the private key of a root; tell its owner")
+    return forms.roots_of({**document, "keys": known})
 
 
-def _check_key(key: JWTKey) -> None:
+def _usable_roots(roots: Iterable[bytes]) -> tuple[tuple[bytes, ...], list[str]]:
+    found = sorted(set(roots))
+    if (size := sum(map(len, found))) > BUNDLE_MAX:
+        raise ValueError(f"has {size} bytes of roots; the limit is {BUNDLE_MAX >> 10} KiB")
+    faults = {der: _fault(der) for der in found}
+    return tuple(der for der in found if not faults[der]), [*filter(None, faults.values())]
+
+
+def _unmarked(document: Mapping[str, Any]) -> Iterator[str]:
+    """Name the entries that are meant as roots or keys, but that the standard tells us to ignore."""
+    found = forms.entries(document)
+    if count := sum(not each.get("use") for each in found):
+        yield f'has entries without "use" ({count})'
+    roots = [each for each in found if each.get("use") == "x509-svid"]
+    if count := sum(each.get("kty") not in _TYPES for each in roots):
+        yield f"has roots whose key is neither EC nor RSA, such as Ed25519 ({count})"
+    if count := sum(not each.get("x5c") for each in roots):
+        yield f'has roots without a certificate in "x5c" ({count})'
+
+
+def _ignored(document: Mapping[str, Any]) -> Iterator[str]:
+    found = forms.entries(document)
+    if count := sum(each.get("use") not in (None, "", "x509-svid", "jwt-svid") for each in found):
+        yield f'has entries whose "use" is neither x509-svid nor jwt-svid ({count})'
+    if any(each.get("use") == "x509-svid" and isinstance(x5c := each.get("x5c"), list) and x5c[1:] for each in found):
+        yield 'has further certificates behind a root in "x5c"; each root needs an entry of its own'
+
+
+def own_roots(roots: Sequence[bytes], owner: Owner) -> tuple[tuple[bytes, ...], list[str]]:
+    """Return the readable roots that count for a trust domain, and why the others do not.
+
+    The holder of a root can sign every identity of the bundle's trust domain. So a root whose SPIFFE ID names another one needs
+    evidence that it is an upstream CA (X509-SVID 3.2): it has signed a CA of this trust domain, or it is accepted already. At
+    the first reading it also counts if the bundle has nothing else, because the operator is then warned.
+    """
+    found = {der: _certificate(der) for der in roots}
+    names = {der: named_domains(root) for der, root in found.items()}
+    accepted = {owner.domain, *(owner.upstreams or ())}
+    if owner.upstreams is None and len({frozenset(each) for each in names.values()}) == 1:
+        accepted |= names[roots[0]]
+    own = [found[der] for der in roots if owner.domain in names[der]]
+    foreign = [der for der in roots if names[der] and accepted.isdisjoint(names[der])]
+    foreign = [der for der in foreign if not any(is_issued_by(each, found[der]) for each in own)]
+    reasons = [
+        f"has a root of the trust domain {printable(min(names[der])[:255])}, which must not speak for {owner.domain}: "
+        f"{named(found[der])}. If it is an upstream CA, see: caserver help partners"
+        for der in foreign
+    ]
+    return tuple(der for der in roots if der not in foreign), reasons
+
+
+def other_domains(roots: Iterable[bytes], domain: str) -> frozenset[str]:
+    """Return the trust domains of the stored roots that do not name this one."""
+    names = (named_domains(_certificate(each)) for each in roots)
+    return frozenset(name for each in names if domain not in each for name in each)
+
+
+def _certificate(der: bytes) -> x509.Certificate:
+    return load_certificate(encode_pem("CERTIFICATE", der))
+
+
+def _jwt_keys(document: Mapping[str, Any]) -> tuple[list[JWTKey], list[str]]:
+    """Return the keys for JWT-SVIDs, and why some are left out. ``_fitting`` checks the rest."""
+    keys, faults = [], []
+    for entry in (each for each in forms.entries(document) if each.get("use") == "jwt-svid"):
+        if "d" in entry:
+            faults.append("has a private key for JWTs; tell its owner")
+        else:
+            keys.append((entry.get("kid"), jws.der_of_jwk(entry) if entry.get("kty") in _TYPES else None))
+    try:
+        listed = forms.entries(document, "jwt_authorities")
+        keys += [(each.get("key_id"), _public_key(each.get("public_key"))) for each in listed]
+    except ValueError:
+        faults.append('has "jwt_authorities" that are not a list of objects')
+    if not all(isinstance(name, str) for name, _ in keys):
+        faults.append("has a JWT key without kid")
+    return [JWTKey(name, der or b"") for name, der in keys if isinstance(name, str)], [*dict.fromkeys(faults)]
+
+
+def _public_key(encoded: Any) -> bytes | None:
+    with suppress(ValueError, TypeError):
+        return base64.b64decode(encoded, validate=True)
+    return None
+
+
+def _fitting(
+    keys: Sequence[JWTKey], roots: Sequence[bytes], known: Sequence[JWTKey]
+) -> tuple[tuple[JWTKey, ...], list[str]]:
+    """Return the sound keys that fit beside the roots. The ``known`` ones come first, so that the choice is stable."""
+    latest, before = [*dict.fromkeys(reversed(keys))], set(known)
+    counts, room = Counter(each.id for each in latest), BUNDLE_MAX - sum(map(len, roots))
+    found, faults = [], []
+    for key in sorted(latest, key=lambda each: each not in before):
+        size = len(key.id) + len(key.der)
+        if size > room:
+            faults.append(f"has {len(latest)} JWT keys, of which not all fit: the limit is {BUNDLE_MAX >> 10} KiB")
+        elif fault := "has two JWT keys with the same ID" if counts[key.id] > 1 else _key_fault(key):
+            faults.append(fault)
+        else:
+            found.append(key)
+            room -= size
+    return tuple(sorted(found, key=lambda each: each.id)), [*dict.fromkeys(faults)]
+
+
+def _key_fault(key: JWTKey) -> str:
     if not (0 < len(key.id) <= _KEY_ID_MAX and key.id.isprintable() and key.id.strip()):
-        raise ValueError(f"has a JWT key whose kid is not 1 to {_KEY_ID_MAX} printable characters")
-    if not is_usable(key):
-        raise ValueError("has a JWT key that is not P-256, P-384, P-521 or RSA of 2048 bits or more")
+        return f"has a JWT key whose kid is not 1 to {_KEY_ID_MAX} printable characters"
+    return "" if is_usable(key) else "has a JWT key that is not P-256, P-384, P-521 or RSA of 2048 bits or more"
 
 
 @lru_cache(maxsize=4096)  # each fetch has the same roots
@@ -148,7 +293,7 @@ def _fault(der: bytes) -> str:
         tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
     except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
         raise ValueError("has a root that is not a readable certificate") from None
-    return f"has a root that programs would refuse: {named(root)} {problem}" if problem else ""
+    return f"{REFUSED}: {named(root)} {problem}" if problem else ""
 
 
 def _problems(root: x509.Certificate) -> Iterator[str]:

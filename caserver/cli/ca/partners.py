@@ -112,7 +112,7 @@ def _text(partners: Iterable[Any]) -> str:
         counts = str(len(each["Roots"])), str(len(each["JWTKeyIDs"]))
         services = ", ".join(each["Services"]) or "-"
         rows.append((each["TrustDomain"], each["Profile"], *counts, each["FetchedAt"] or "-", trust, services))
-        errors += f"\nThe last fetch from {each['TrustDomain']} has failed: {each['Error']}" if each["Error"] else ""
+        errors += f"\nProblem of the last fetch from {each['TrustDomain']}: {each['Error']}" if each["Error"] else ""
     return table(rows) + errors
 
 
@@ -157,7 +157,7 @@ COMMANDS = (
             Flag("url", "URL of its bundle endpoint.", Takes.ONE, "url", kind=Kind.URL),
             Flag(
                 "bundle",
-                "Its bundle, in JSON or PEM. With https_spiffe, this verifies the first fetch.",
+                "Its SPIFFE bundle, or its roots. With https_spiffe, this verifies the first fetch.",
                 Takes.ONE,
                 "file",
                 kind=Kind.READ,

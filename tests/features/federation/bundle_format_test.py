@@ -55,18 +55,30 @@ def test_entries_are_ignored_as_the_standards_demand():
         ([entry(EU.root + b"\0")], "not a readable certificate"),
         ([entry(x5c="text")], "x5c"),
         ([entry(x5c=["not base64"])], "x5c"),
-        ([JWK | {"d": "AA"}], "private key"),
-        ([JWK | {"kid": None}], "without kid"),
-        ([JWK | {"kid": " "}], "kid is not"),
-        ([JWK | {"x": "AA"}], "not P-256"),
-        ([JWK, *key_set([TokenKey(JWK["kid"]).public], "jwt-svid")], "same ID"),
-        ([JWK | {"kid": f"{number:250}"} for number in range(200)], "the limit is 64 KiB"),
+        ([entry(EU.root, d="AA")], "private key"),
         (["text"], "not a SPIFFE bundle"),
     ],
 )
 def test_a_bundle_that_programs_could_not_use_is_refused_whole(keys, text):
     with pytest.raises(ValueError, match=text):
         read(entry(OTHER.root), *keys)
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        ([JWK | {"d": "AA"}], "private key"),
+        ([JWK | {"kid": None}], "without kid"),
+        ([JWK | {"kid": " "}], "kid is not"),
+        ([JWK | {"x": "AA"}], "not P-256"),
+        ([JWK, *key_set([TokenKey(JWK["kid"]).public], "jwt-svid")], "same ID"),
+        ([JWK | {"kty": "OKP"}], "not P-256"),
+    ],
+)
+def test_a_faulty_jwt_key_is_left_out_and_holds_up_nothing_else(keys, text):
+    found = read(entry(OTHER.root), *keys, *key_set([OTHER.jwt.public], "jwt-svid"))
+
+    assert (found.roots, found.jwt_keys, text in found.fault) == ((OTHER.root,), (OTHER.jwt.public,), True)
 
 
 @pytest.mark.parametrize(

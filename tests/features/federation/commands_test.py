@@ -33,7 +33,8 @@ async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, r
     assert (await eu.add(String=own)).status == 200
 
     added = await run(f"connect ca partner add -service=web,api @{tmp_path}/eu.partner")
-    assert added.split()[-3:] == ["yes", "api,", "web"]
+    assert ["yes", "api,", "web"] in [line.split()[-3:] for line in added.splitlines()]
+    assert "api, web have no live leaf" in added
     assert "restart the services" in await run(f"connect ca partner set -service=db spiffe://{eu.domain}")
     await run(f"connect ca partner add -replace {await eu.string()}")
     assert us.partner.services == ("db",)

@@ -5,17 +5,22 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from urllib.parse import urlencode, urlsplit
 
+from msgspec.structs import replace
+
 from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.text import forms, pem
 from caserver.common.text.quoting import printable
-from caserver.errors import InvalidRequest
+from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.pki import tls
 from caserver.pki.certificates import holds_certificates
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import domain_of
-from caserver.pki.spiffe_bundle import Contents, read_bundle
+from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_bundle, require_keys, section_of
+from caserver.pki.x509_svid import svid_id
 from caserver.server.acl.auth_methods import is_safe_url
 from caserver.server.authority.download import NotVerified, download
 from caserver.server.authority.federation import offers
@@ -25,11 +30,7 @@ from caserver.server.state.stored.model import CAState
 
 OFFER_EVERY = 5.0  # seconds between two questions to another caserver
 FETCH_MIN, FETCH_MAX = 10, 300  # seconds between two fetches of another endpoint, whatever its hint
-_URL_MAX, _ERROR_MAX = 2048, 300  # characters
-_TO_VERIFY = {
-    "https_web": "if it has a private CA, give that with `partner add -endpoint-ca`",
-    "https_spiffe": "if the partner has replaced its roots, give its present bundle with `partner add -replace -bundle`",
-}
+_URL_MAX, _ERROR_MAX = 2048, 600  # characters
 
 # Returns the document behind a URL, over TLS with this context; OSError or ValueError.
 Download = Callable[[str, ssl.SSLContext], Awaitable[bytes]]
@@ -56,8 +57,30 @@ def check_endpoint(endpoint: Endpoint) -> None:
         )
     if endpoint.spiffe_id and domain_of(endpoint.spiffe_id) is None:
         raise InvalidRequest("the ID of the endpoint's server is not a SPIFFE ID, such as spiffe://example.org/server")
-    if endpoint.ca_pem and not (profile.startswith("https") and holds_certificates(endpoint.ca_pem)):
-        raise InvalidRequest("the CAs of the endpoint must be certificates in PEM, for https_web or https_spiffe")
+    if endpoint.ca_pem and not profile.startswith("https"):
+        raise InvalidRequest("the CAs of the endpoint (-endpoint-ca) go with the profiles https_web and https_spiffe")
+
+
+def normalized(endpoint: Endpoint) -> Endpoint:
+    """Return a checked endpoint as it is stored, with its CAs as plain PEM; InvalidRequest."""
+    check_endpoint(endpoint)
+    domain = domain_of(endpoint.spiffe_id)
+    try:
+        ca_pem = endpoint.ca_pem and _authorities(endpoint.ca_pem, domain)
+    except (ValueError, InvalidConfig) as exc:
+        raise InvalidRequest(f"the CAs of the endpoint (-endpoint-ca) are not usable: {exc}") from None
+    spiffe_id = f"spiffe://{domain}/{endpoint.spiffe_id.split('/', 3)[3]}" if domain else ""
+    return replace(endpoint, spiffe_id=spiffe_id, ca_pem=ca_pem)
+
+
+def _authorities(text: str, domain: str | None) -> str:
+    """Return the CAs of an endpoint. With https_spiffe, they are roots of the trust domain in its ID, and of no other."""
+    found = forms.certificates_of([section_of(text, domain)[0]]) if domain else forms.certificates(text)
+    if not holds_certificates("".join(found)):
+        raise ValueError("a certificate is damaged; get it again")
+    if domain and (foreign := own_roots([*map(ssl.PEM_cert_to_DER_cert, found)], Owner(domain))[1]):
+        raise ValueError(f"it {foreign[0]}")
+    return "".join(found)
 
 
 def interval(partner: Partner) -> float:
@@ -72,6 +95,49 @@ def stored(contents: Contents) -> Bundle:
     return Bundle(contents.roots, contents.jwt_keys, contents.sequence, contents.refresh_hint)
 
 
+def owner_of(partner: Partner) -> Owner:
+    """Return the rules for the next bundle of a partner: no further trust domain comes to speak for it."""
+    domain = partner.trust_domain
+    return Owner(domain, other_domains(partner.bundle.roots, domain), jwt_keys=partner.bundle.jwt_keys)
+
+
+def left_out(found: Contents, *, with_ignored: bool = True) -> str:
+    """Say which parts of a bundle do not count; empty if all do."""
+    reasons = [*filter(None, [found.fault]), *(found.ignored if with_ignored else ())]
+    part = "a part of the bundle is left out" if found.roots or found.jwt_keys else "nothing in the bundle is trusted"
+    return f"{part}, because it {'; it '.join(reasons)}" if reasons else ""
+
+
+def _remedy(endpoint: Endpoint, failure: str, chain_pem: str) -> str:
+    """Return what helps if the certificate of an endpoint is not accepted. The chain is not verified, so it is only a hint."""
+    if "expired" in failure or "not yet valid" in failure:
+        return "check the clock of the leader, and the dates of the endpoint's certificate and of its CAs"
+    found = ""
+    with suppress(ValueError):
+        found = svid_id(ssl.PEM_cert_to_DER_cert(pem.certificates(chain_pem)[0]))
+    if endpoint.profile == "https_web":
+        return _web_remedy(failure, found)
+    if "that of a CA" in failure:
+        return "the partner must serve its bundle with a leaf"
+    if not found:
+        return "it is no X509-SVID; for the certificate of a web server, use -profile=https_web, without -endpoint-id and -bundle"
+    if found.lower() != endpoint.spiffe_id.lower() or "the server is" in failure:
+        return f"if the partner confirms that its endpoint is {found}, give that in -endpoint-id"
+    if endpoint.ca_pem:
+        return "give the present roots of that trust domain with `partner add -replace -endpoint-ca`"
+    return "if the partner has replaced its roots, give its present bundle with `partner add -replace -bundle`"
+
+
+def _web_remedy(failure: str, spiffe_id: str) -> str:
+    private = "if it has a private CA, give that with `partner add -endpoint-ca`"
+    other = "give a -url with a name that its certificate has" if "mismatch" in failure else private
+    if not spiffe_id:
+        return other
+    return (
+        f"it shows the X509-SVID {spiffe_id}, so use -profile=https_spiffe with -endpoint-id and -bundle; or, {other}"
+    )
+
+
 class Fetcher:
     """Fetches the bundle of one partner, and remembers which of its servers has answered."""
 
@@ -79,11 +145,11 @@ class Fetcher:
         self._download, self._clock, self._entropy = download, clock, entropy
         self._preferred = ""
 
-    async def fetch(self, partner: Partner, state: CAState) -> FetchResult:
-        """Fetch the bundle of the partner; FetchFailed."""
+    async def fetch(self, partner: Partner, state: CAState, first: Owner | None = None) -> FetchResult:
+        """Fetch the bundle of the partner; FetchFailed. ``first`` is for the fetch of an operator who adds it."""
         if partner.remote is None:
             (url,) = partner.endpoint.urls
-            return await _explained(url, partial(self._standard, partner, state))
+            return await _explained(url, partial(self._standard, partner, state, first))
         urls = [*dict.fromkeys((*partner.endpoint.urls, *(f"https://{each}" for each in partner.remote.servers)))]
         ask = partial(self._offer, partner, state.trust_domain or "")
         if self._preferred in urls:
@@ -93,13 +159,18 @@ class Fetcher:
                 self._preferred = ""
         return await _first_good(urls, ask)
 
-    async def _standard(self, partner: Partner, state: CAState, url: str) -> FetchResult:
+    async def _standard(self, partner: Partner, state: CAState, owner: Owner | None, url: str) -> FetchResult:
+        refused = tls.refused_chains(context := _context(partner, state))
         try:
-            answer = await self._download(url, _context(partner, state))
+            answer = await self._download(url, context)
         except NotVerified as exc:
-            raise ValueError(f"{exc}; {_TO_VERIFY[partner.endpoint.profile]}") from None
+            raise ValueError(f"{exc}; {_remedy(partner.endpoint, str(exc), ''.join(refused))}") from None
         try:
-            found = read_bundle(answer.decode("utf-8-sig", "replace"))
+            found = read_bundle(forms.text_of(answer), owner or owner_of(partner))
+            if owner and (found.faults or found.ignored):
+                require_keys(found)
+        except forms.WrongForm as exc:
+            raise ValueError(f"the answer is not a SPIFFE bundle: {exc}") from None
         except ValueError as exc:
             raise ValueError(f"the answer {exc}") from None
         before = partner.bundle.sequence
@@ -108,7 +179,9 @@ class Fetcher:
                 f"its sequence number has fallen from {before} to {found.sequence}; if the partner has begun anew, "
                 "add it again with -replace"
             )
-        return FetchResult(stored(found), fault=found.fault and f"the answer {found.fault}")
+        # What is meant for others is no lasting problem, unless it is all that the bundle has.
+        fault = left_out(found, with_ignored=bool(owner) or not (found.roots or found.jwt_keys))
+        return FetchResult(stored(found), fault=fault)
 
     async def _offer(self, partner: Partner, asker: str, url: str) -> FetchResult:
         nonce = self._entropy.bytes(16).hex()

@@ -11,16 +11,17 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
-from caserver.pki.certificates import load_certificate, named_domains, public_key_der
+from caserver.pki.certificates import load_certificate, public_key_der
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
-from caserver.pki.spiffe_bundle import read_file
+from caserver.pki.spiffe_bundle import REFUSED, Contents, Owner, other_domains, own_roots, read_file
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, check_endpoint, stored
+from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, left_out, normalized, stored
 from caserver.server.authority.federation.refresh import expires_at
 from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
 from caserver.server.state.log import Log
+from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.federation_apply import partner_named, partners_of
 from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
 from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
@@ -48,26 +49,34 @@ class Partners:
     async def _add(self, request: Federate, attempt: Attempt) -> PartnerChanged:
         state = attempt.state
         present = _replaced(state, request)
-        partner = await self._fetched(_wanted(request, present), state)
+        owner = _owner(request.trust_domain, present)
+        wanted, in_file = _wanted(request, present, owner)
+        partner, in_answer = await self._fetched(wanted, state, owner)
         self._guard.require()
         now = epoch_seconds(self._clock)
         command = AddPartner(attempt.caller.request_id, now, _added_at(present), partner, request.services is None)
         index = await _commit(attempt, command, "added")
-        return PartnerChanged(index, tuple(_warnings(state, partner, now)))
+        omissions = map(printable, filter(None, dict.fromkeys((in_file, in_answer))))
+        return PartnerChanged(index, (*omissions, *_warnings(state, partner, request.services or (), now)))
 
-    async def _fetched(self, partner: Partner, state: CAState) -> Partner:
-        """Prove that the endpoint works. A first bundle only verifies it, so its sequence number does not count."""
+    async def _fetched(self, partner: Partner, state: CAState, owner: Owner) -> tuple[Partner, str]:
+        """Prove that the endpoint works, and say what is left out of its answer.
+
+        A first bundle only verifies the endpoint, so its sequence number does not count.
+        """
         if not partner.endpoint.urls:
-            return partner
+            return partner, ""
+        if upstreams := other_domains(partner.bundle.roots, partner.trust_domain):
+            owner = replace(owner, upstreams=upstreams | (owner.upstreams or frozenset()))
         fetcher = Fetcher(self._download, clock=self._clock, entropy=self._entropy)
         try:
-            result = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state)
+            result = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state, owner)
         except FetchFailed as exc:
             leader = self._log.leadership.node
             raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
-        if result.fault:
+        if REFUSED in result.fault or (result.fault and not (result.bundle.roots or result.bundle.jwt_keys)):
             raise InvalidRequest(f"nothing has changed, because {printable(result.fault)}")
-        return replace(partner, bundle=result.bundle, remote=result.remote)
+        return replace(partner, bundle=result.bundle, remote=result.remote), result.fault
 
     async def _change(self, request: ChangePartner, attempt: Attempt) -> PartnerChanged:
         state, domain = attempt.state, request.trust_domain
@@ -81,7 +90,8 @@ class Partners:
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
         index = await _commit(attempt, command, "removed" if services is None else "changed")
         has_lost = set(present.services) - set(services or ())
-        return PartnerChanged(index, tuple(each.format(domain) for each in _AFTER_REMOVAL if has_lost))
+        unknown = _unknown_services(state, services or (), now)
+        return PartnerChanged(index, (*(each.format(domain) for each in _AFTER_REMOVAL if has_lost), *unknown))
 
 
 async def _commit(attempt: Attempt, command: PartnerCommand, event: str) -> int:
@@ -113,10 +123,15 @@ def _replaced(state: CAState, request: Federate) -> Partner | None:
     return present
 
 
-def _wanted(request: Federate, present: Partner | None) -> Partner:
-    """Return the partner before its first fetch; InvalidRequest."""
-    endpoint = request.endpoint
-    check_endpoint(endpoint)
+def _owner(domain: str, present: Partner | None) -> Owner:
+    """Return the rules for the first bundle. A new source keeps the upstream CAs of the partner that it replaces."""
+    before = own_roots(present.bundle.roots, Owner(domain))[0] if present else ()
+    return Owner(domain, other_domains(before, domain) or None)
+
+
+def _wanted(request: Federate, present: Partner | None, owner: Owner) -> tuple[Partner, str]:
+    """Return the partner before its first fetch, and what is left out of its file; InvalidRequest."""
+    endpoint = normalized(request.endpoint)
     serves_itself = domain_of(endpoint.spiffe_id) == request.trust_domain
     if bool(request.bundle) != (needs_bundle := endpoint.profile == "file" or serves_itself):
         raise InvalidRequest(
@@ -126,7 +141,7 @@ def _wanted(request: Federate, present: Partner | None) -> Partner:
     if serves_itself and endpoint.ca_pem:
         raise InvalidRequest("leave out the CAs of the endpoint (-endpoint-ca); the bundle verifies it")
     try:
-        bundle = stored(read_file(request.bundle)) if request.bundle else Bundle()
+        found = read_file(request.bundle, owner) if request.bundle else Contents((), ())
     except ValueError as exc:
         raise InvalidRequest(f"the bundle {exc}") from None
     remote = None
@@ -136,7 +151,7 @@ def _wanted(request: Federate, present: Partner | None) -> Partner:
         )
     kept = present.services if present else ()
     services = kept if request.services is None else _checked(request.services)
-    return Partner(request.trust_domain, services, endpoint, bundle, remote)
+    return Partner(request.trust_domain, services, endpoint, stored(found), remote), left_out(found)
 
 
 def _checked(services: tuple[str, ...]) -> tuple[str, ...]:
@@ -149,23 +164,29 @@ def _checked(services: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted(set(services)))
 
 
+def _unknown_services(state: CAState, services: tuple[str, ...], now: int) -> Iterator[str]:
+    live = {name for batch in unexpired(state.ledger, now) for name in batch.services} if services else set()
+    if names := sorted(set(services) - live):
+        yield f"{first_few(names)} {'have' if names[1:] else 'has'} no live leaf; if you expected one, check the name"
+
+
 def _added_at(partner: Partner | None) -> int:
     return partner.added_at if partner else 0
 
 
-def _warnings(state: CAState, partner: Partner, now: int) -> Iterator[str]:
+def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int) -> Iterator[str]:
     domain, end = partner.trust_domain, expires_at(partner)
     if not partner.services:
         yield f"no service gets the bundle yet; run: caserver connect ca partner set -service=NAME {domain}"
     if end is None or end <= now:
         yield "the bundle has no valid root, so no leaf of the partner is accepted"
     roots = [load_certificate(encode_pem("CERTIFICATE", each)) for each in partner.bundle.roots]
-    named = {name for root in roots for name in named_domains(root)}
-    if named and domain not in named:
+    if upstreams := sorted(printable(each[:255]) for each in other_domains(partner.bundle.roots, domain)):
         yield (
-            f"its roots belong to the trust domain {printable(min(named)[:255])}; if the name or the file is wrong, run: "
-            f"caserver connect ca partner remove {domain}"
+            f"its roots belong to the trust domain {first_few(upstreams)}, which can then sign the identities of {domain}. "
+            f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver connect ca partner remove {domain}"
         )
+    yield from _unknown_services(state, named, now)
     if partner.remote is not None and partner.remote.confirmed is None:
         yield "it does not trust this cluster yet; give it the output of: caserver connect ca partner string"
     theirs = {*map(public_key_der, roots)}
@@ -174,3 +195,6 @@ def _warnings(state: CAState, partner: Partner, now: int) -> Iterator[str]:
             "both trust domains have the same root, so each can sign the identities of the other, with or without "
             "federation; give each cluster a root of its own"
         )
+    others = (each for each in partners_of(state) if each.trust_domain != domain)
+    if names := [each.trust_domain for each in others if {*each.bundle.roots} & {*partner.bundle.roots}]:
+        yield f"it shares a root with {first_few(names)}, so each of these partners can sign the identities of the others"

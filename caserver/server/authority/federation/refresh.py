@@ -13,6 +13,7 @@ from caserver.common.text.quoting import printable
 from caserver.errors import CaserverError
 from caserver.pki.certificates import describe, format_time
 from caserver.pki.keys import encode_pem
+from caserver.pki.spiffe_bundle import Owner, own_roots
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
 from caserver.server.operations.federation import Fetched, PartnersRead, ReadPartners
@@ -49,6 +50,12 @@ def expires_at(partner: Partner) -> int | None:
 @lru_cache(maxsize=2 * PARTNERS_MAX)  # for each check of health
 def _last_end(roots: tuple[bytes, ...]) -> int | None:
     return max((describe(encode_pem("CERTIFICATE", each)).not_after for each in roots), default=None)
+
+
+@lru_cache(maxsize=2 * PARTNERS_MAX)
+def _foreign_root(roots: tuple[bytes, ...], domain: str) -> str:
+    """Name a root that `partner add` would leave out. Earlier releases stored it, and the partner may depend on it."""
+    return next(iter(own_roots(roots, Owner(domain))[1]), "")
 
 
 @dataclass
@@ -101,6 +108,8 @@ class Refresh:
             return progress.error
         if partner.is_from_backup:
             return "" if partner.endpoint.urls else "its file came from a backup; add the present one with -replace"
+        if partner.remote is None and (foreign := _foreign_root(partner.bundle.roots, partner.trust_domain)):
+            return f"its stored bundle {foreign}. Otherwise, add the partner again with -replace"
         end, now = expires_at(partner), epoch_seconds(self._clock)
         if end is not None and not partner.endpoint.urls and end < now + FILE_NOTICE:
             return f"the roots of its file end at {format_time(end)}; add a new one with -replace"
@@ -139,13 +148,13 @@ class Refresh:
             elif error != progress.error:
                 _log.info("fetched the bundle of a partner again", partner=key[0])
             partner = self._partner(key) or partner
-            progress.error, progress.fetched_at = error, progress.fetched_at if error else epoch_seconds(self._clock)
+            progress.error = error
             progress.failing_since = _since(progress.failing_since, began, lasts=bool(error))
             progress.behind_since = _since(progress.behind_since, began, lasts=bool(arrears(self._log.state, partner)))
             await self._clock.sleep(max(interval(partner), RESTLESS_EVERY if progress.is_restless(began) else 0))
 
     async def _attempt(self, partner: Partner, progress: _Progress) -> str:
-        """Fetch and store a bundle; return why that failed, or an empty text."""
+        """Fetch and store a bundle; return why that failed or what is left out, or an empty text."""
         try:
             result = await progress.fetcher.fetch(partner, self._log.state)
             bundle, remote = result.bundle, result.remote
@@ -161,6 +170,7 @@ class Refresh:
             counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
             _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
             progress.changed_at.append(self._clock.monotonic())
+        progress.fetched_at = epoch_seconds(self._clock)
         return printable(result.fault)
 
 
