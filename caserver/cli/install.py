@@ -6,12 +6,15 @@ import json
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.install_hsm import plan_hsm
+from caserver.cli.install_proxy import plan_proxy
+from caserver.cli.install_wait import wait_for_cluster
 from caserver.cli.installed import Installed
 from caserver.cli.machine import Machine, unit_word
 from caserver.cli.output import complain, say
@@ -36,6 +39,7 @@ from caserver.client import ClientSettings
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import read_certificates, read_text
 from caserver.errors import Corrupt
+from caserver.pki.spiffe import service_name
 from caserver.server.config.interfaces import local_interfaces
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
 
@@ -170,7 +174,7 @@ def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
         raise CommandFailed(f"{data} is empty, but {backups[0]} has backups of a CA; {remedy}")
 
 
-def _plan_unit(machine: Machine) -> None:
+def _plan_unit(machine: Machine, settings: Installed) -> None:
     """Plan all of a server but its settings."""
     if machine.execute(["getent", "group", "caserver"])[0]:
         machine.command("groupadd", "--system", "caserver")
@@ -182,6 +186,7 @@ def _plan_unit(machine: Machine) -> None:
     for each in (DATA, BACKUPS, LOGS):
         machine.directory(each, 0o700, "caserver:caserver")
     machine.shipped("caserver.logrotate", LOGROTATE)
+    plan_hsm(machine, settings)
 
 
 def _install_again(machine: Machine, *, start: bool) -> None:
@@ -192,14 +197,20 @@ def _install_again(machine: Machine, *, start: bool) -> None:
         missing = SECRET if has_settings else f"a file in {CONFIGS}"
         raise CommandFailed(f"this machine lacks {missing}; give the folder that `caserver init` wrote")
     machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
+    settings = Installed.read(machine)
     if start:
-        _refuse_second_ca(machine, Installed.read(machine))
-    _plan_unit(machine)
+        _refuse_second_ca(machine, settings)
+    _plan_unit(machine, settings)
     machine.apply(restart=False, start=start)
 
 
-def install_server(machine: Machine, folder: Path, *, start: bool = True) -> None:
-    """Install and start the server whose folder ``init`` wrote, or whose settings are in /etc/caserver."""
+def install_server(
+    machine: Machine, folder: Path, *, start: bool = True, wait: Callable[[AgentConfig], None] = lambda _: None
+) -> None:
+    """Install and start the server whose folder ``init`` wrote, or whose settings are in /etc/caserver.
+
+    ``wait`` runs after the start of a server from a folder.
+    """
     machine.require_root()  # before the folder, which is closed to others
     if folder.resolve() in (machine.at(SETTINGS).resolve(), machine.at(CONFIGS).resolve()):
         _install_again(machine, start=start)
@@ -210,10 +221,10 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
     machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
     _refuse_another_server(machine, config, text, secret)
-    backup = _backup_in(folder)
+    backup, settings = _backup_in(folder), Installed.read(machine, planned=[] if machine.read(AGENT) else [text])
     if start and not (config.join_existing or backup):
-        _refuse_second_ca(machine, Installed.read(machine, planned=[] if machine.read(AGENT) else [text]))
-    _plan_unit(machine)
+        _refuse_second_ca(machine, settings)
+    _plan_unit(machine, settings)
     if backup:  # before the settings, with which an empty server would create a CA
         _plan_backup(machine, backup)
     machine.file(SECRET, secret, 0o600, shown="(secret)")
@@ -221,6 +232,7 @@ def install_server(machine: Machine, folder: Path, *, start: bool = True) -> Non
     machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
     machine.apply(restart=False, start=start)
     if start and not machine.dry_run:
+        wait(config)
         if config.join_existing:
             command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
             say(f"If this server is new to the cluster, run with admin.env: {command}")
@@ -253,14 +265,29 @@ def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_
         text = text if "ca_file" in values else f'{text.rstrip()}\nca_file   = "{CA_FILE}"\n'
     known = values.get("workload")
     if not isinstance(known, dict) or service not in known:
-        lines = "".join(f"  {key:9} = {_quoted(value)}\n" for key, value in block.items())
-        return f"{text.rstrip()}\n\nworkload {_quoted(service)} {{\n{lines}}}\n", settings
-    if differing := [key for key, value in block.items() if known[service].get(key) != value]:
-        remedy = (
-            "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
-        )
+        return f"{text.rstrip()}\n\nworkload {_quoted(service)} {{\n{_lines(block)}}}\n", settings
+    return _extended(text, service, known[service], block), settings
+
+
+def _lines(block: Mapping[str, str]) -> str:
+    return "".join(f"  {key:9} = {_quoted(value)}\n" for key, value in block.items())
+
+
+def _extended(text: str, service: str, present: Mapping[str, object], block: Mapping[str, str]) -> str:
+    """Return workload.hcl with the settings that the block of a service lacks; CommandFailed if one has another value."""
+    from caserver.common.settings.document import parse_hcl  # noqa: PLC0415 - few commands need it
+
+    remedy = "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
+    if differing := [key for key, value in block.items() if present.get(key, value) != value]:
         raise CommandFailed(f'{WORKLOAD} has "{service}" with another {" and ".join(differing)}; {remedy}')
-    return text, settings
+    if not (missing := {key: value for key, value in block.items() if key not in present}):
+        return text
+    for start in re.finditer(rf'workload\s+"?{re.escape(service)}"?\s*\{{[ \t]*\r?\n?', text):  # or one in a comment
+        extended = f"{text[: start.end()].rstrip()}\n{_lines(missing)}{text[start.end() :]}"
+        blocks = parse_hcl(WORKLOAD, extended).values.get("workload")
+        if isinstance(blocks, dict) and blocks.get(service) == {**present, **missing}:
+            return extended
+    raise CommandFailed(f'cannot add {" and ".join(missing)} to "{service}" in {WORKLOAD}; {remedy}')
 
 
 def install_workload(machine: Machine, parsed: Parsed) -> None:
@@ -271,11 +298,13 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     machine.require(*_PRIVATE)
     servers = _servers_to_join(machine, join_file)
     text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
+    service = service_name(service)  # it may be a SPIFFE ID
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
         _plan_write_access(machine, service, key, block[key])
-    machine.file(WORKLOAD, text)
+    machine.edit(WORKLOAD, text)
     joined = join_file is not None and _join(machine, join_file, servers, settings)
+    plan_proxy(machine, settings.access.client.proxy)
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run:
         _require_certificate(machine, service, block["directory"])
@@ -314,7 +343,9 @@ def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> N
         raise CommandFailed(f"the unit cannot use {place}; give a path below /run/caserver, or one on a disk")
     machine.directory(str(place))
     setting = f"[Service]\nReadWritePaths={unit_word(f'-{place}')}\n"  # "-": it also starts without the directory
-    machine.file(f"{UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting)
+    machine.file(
+        f"{UNITS}/{machine.unit}.service.d/{key}-{service}.conf", setting, own=r"\[Service]\nReadWritePaths=[^\n]*\n"
+    )
 
 
 def _join(machine: Machine, join_file: Path, servers: Sequence[str], settings: Settings) -> bool:
@@ -350,7 +381,9 @@ def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
         if is_host:
             install_workload(machine, parsed)
         else:
-            install_server(machine, Path(parsed.arguments[0]), start=not parsed.switch("no-start"))
+            install_server(
+                machine, Path(parsed.arguments[0]), start=not parsed.switch("no-start"), wait=wait_for_cluster
+            )
     except OSError as exc:
         raise CommandFailed(f"Cannot install: {exc}. Correct that, and run install again.") from exc
     finally:
@@ -365,7 +398,8 @@ COMMANDS = (
         description="Install and start a server or workload agent with systemd. Run it as root. You can repeat it: it takes "
         "only the missing steps, and never replaces another secret or configuration.\n\n"
         f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {AGENT}, {SECRET}, {DATA}, "
-        f"{BACKUPS} and {LOGS} with its rotation.\n\n"
+        f"{BACKUPS} and {LOGS} with its rotation. If all servers run then, it waits for their first election. If the "
+        "settings name an HSM, it lets the unit reach that.\n\n"
         f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
         "it once for each service of the host. A new join token replaces the former one, so it must name all of them.\n\n"
         "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "

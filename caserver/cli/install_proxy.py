@@ -24,7 +24,13 @@ def plan_proxy(machine: Machine, proxy: Proxy) -> None:
     if not (proxy.url and (was_needed() or machine.at(variables).exists())):
         return
     text = f"HTTPS_PROXY={_quoted(proxy.url)}\nNO_PROXY={_quoted(proxy.no_proxy)}\n"
-    machine.file(variables, text, 0o600, shown="(HTTPS_PROXY and NO_PROXY of this shell)")
+    machine.file(
+        variables,
+        text,
+        0o600,
+        shown="(HTTPS_PROXY and NO_PROXY of this shell)",
+        own=r'HTTPS_PROXY="[^\n]*\nNO_PROXY="[^\n]*\n',
+    )
     machine.file(f"{folder}/proxy.conf", f"[Service]\nEnvironmentFile=-{variables}\n")
 
 

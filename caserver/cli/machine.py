@@ -9,17 +9,19 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePath
 from textwrap import indent
 from zlib import crc32
 
 from caserver.cli.flags import CommandFailed
 from caserver.cli.help import SHIPPED
+from caserver.cli.out_files import warn_of_file
 from caserver.cli.output import complain, say
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
 
 PROGRAM = "/opt/caserver/bin/caserver"  # in the units of deploy/
+_ANY = ".*"  # for a file whose content is known to be dispensable
 _STAMP = "# Written by `caserver install`, which replaces this file only while it is unchanged ({:08x}).\n"
 
 
@@ -35,6 +37,14 @@ def execute(command: Sequence[str]) -> tuple[int, str]:
 def unit_word(text: str) -> str:
     """Return a path as one word of a unit."""
     return (text if shlex.quote(text) == text else '"' + re.sub(r'["\\]', r"\\\g<0>", text) + '"').replace("%", "%%")
+
+
+def _stamped(text: str) -> str:
+    return _STAMP.format(crc32(text.encode())) + text
+
+
+def _is_stamped(found: str | None) -> bool:
+    return found is not None and found == _stamped(found.partition("\n")[2])
 
 
 @dataclass(slots=True)
@@ -119,17 +129,29 @@ class Machine:
             if owner:
                 self.command("chown", owner, str(self.at(path)))
 
-    def file(self, path: str, text: str, mode: int = 0o644, owner: str = "", *, shown: str = "") -> None:
-        """Plan to write a file whole, unless it has this text. A dry run prints ``shown`` instead of a secret text."""
-        if self.read(path) != text:
-            self.write(path, text.encode(), mode, owner, shown=shown or text.rstrip())
+    def file(self, path: str, text: str, mode: int = 0o644, owner: str = "", *, shown: str = "", own: str = "") -> None:
+        """Plan to write a file whole, unless it has this text. A dry run prints ``shown`` instead of a secret text.
 
-    def write(self, path: str, data: bytes, mode: int, owner: str, *, shown: str) -> None:
-        """Plan to write a file whole. A dry run prints ``shown``."""
+        A former file is set aside, unless it matches the pattern ``own``.
+        """
+        if self.read(path) != text:
+            self.write(path, text.encode(), mode, owner, shown=shown or text.rstrip(), own=own)
+
+    def edit(self, path: str, text: str) -> None:
+        """Plan a text that contains the former one. The file keeps its mode, and a link to it stays."""
+        if not self.at(path).exists():
+            self.file(path, text)
+            return
+        real = PurePath("/", self.at(path).resolve().relative_to(self.root.resolve()))
+        self.file(str(real), text, self.at(path).stat().st_mode & 0o777, own=_ANY)
+
+    def write(self, path: str, data: bytes, mode: int, owner: str, *, shown: str, own: str = "") -> None:
+        """Plan to write a file whole, as ``file`` does."""
 
         def write() -> None:
             self.at(path).parent.mkdir(parents=True, exist_ok=True)
-            with replacing(self.at(path), mode=mode) as file:
+            is_own = re.compile(own.encode(), re.DOTALL).fullmatch
+            with replacing(self.at(path), mode=mode, is_own=lambda old: bool(is_own(old)), tell=warn_of_file) as file:
                 file.write(data)
                 if owner:
                     self.run("chown", owner, f"{self.at(path)}{DRAFT}")
@@ -140,8 +162,21 @@ class Machine:
     def is_shipped(self, name: str, path: str) -> bool:
         """Whether a file is missing, or an unedited file of ``deploy/``, of this or another release."""
         found = self.read(path)
-        body = (found or "").partition("\n")[2]
-        return found in (None, self._shipped_text(name), _STAMP.format(crc32(body.encode())) + body)
+        return found in (None, self._shipped_text(name)) or _is_stamped(found)
+
+    def stamped(self, path: str, text: str) -> None:
+        """Plan to write or refresh a file. An edited file stays."""
+        if (found := self.read(path)) is None or _is_stamped(found):
+            self.file(path, _stamped(text), own=_ANY)
+        else:
+            complain(
+                f"Warning: kept {path}, which you have edited; to get a new one, move it away and run install again"
+            )
+
+    def remove_stamped(self, path: str) -> None:
+        """Plan to delete a file of ``stamped``, unless it was edited."""
+        if _is_stamped(self.read(path)):
+            self.steps.append((f"delete {path}", self.at(path).unlink))
 
     def _shipped_text(self, name: str) -> str:
         text = (SHIPPED / "deploy" / name).read_text(encoding="utf-8")
@@ -160,7 +195,7 @@ class Machine:
                     f"the user {user} cannot run caserver; install it with umask 022, as `caserver help install` shows"
                 )
                 self.steps.append((f"check the program as {user}", partial(self.run, *probe, "version", remedy=remedy)))
-            self.file(path, _STAMP.format(crc32(text.encode())) + text)
+            self.file(path, _stamped(text), own=_ANY)
 
     def take_steps(self) -> None:
         """Name and take each planned step; a dry run only names them."""

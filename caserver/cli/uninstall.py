@@ -7,7 +7,7 @@ import os
 import re
 import shlex
 import shutil
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path, PurePath
@@ -18,6 +18,7 @@ from caserver.cli.installed import Installed
 from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.output import say
 from caserver.client import ClientError
+from caserver.common.files import DRAFT, KEPT
 
 _ERASE = Flag("erase", "Also delete keys, settings, data, backups and the audit trail.", takes=Takes.NOTHING)
 
@@ -80,6 +81,18 @@ PARTS = {
 }
 SERVER = PARTS["server"]
 
+# The files that caserver, or a step of its manual, puts into each directory. Any other file is the operator's, and stays.
+_NAMES = {
+    places.DATA: r"(lock|node\.json|raft\.log|snapshot|restore\.snap|cluster_secret|keys\.json|earlier-backups"
+    r"|acl-bootstrap-(secret|reset)|refused_pin|unanswered_login)(\.old|\.8dec811)?(\.new)?",
+    places.BACKUPS: r".*\.snap",
+    places.LOGS: r"audit\.log([-.]\d+)?(\.gz)?",
+    places.CONFIGS: r".*\.(hcl|json)",
+    places.STATE: r"host\.key(\..*\.caserver-pending)?|joined\.json|state(\.checked-\w+)?",
+    places.UNITS: r".*\.conf|proxy\.env",
+    places.RUNTIME: r"(cert|key|roots|combined)\.pem|(key|trust)store\.p12|\.caserver[-.][-\w.]+|\..*\.(clients|state)",
+}
+
 
 def _owned(machine: Machine, part: Part) -> list[str]:
     """Return the existing paths of a part, in the order of erasing."""
@@ -117,8 +130,27 @@ def _reason_to_keep(machine: Machine, path: str) -> str:
     return f"a file system is mounted at {mounted[0]}" if mounted else ""
 
 
-def _delete(place: Path) -> None:
-    if place.is_dir() and not place.is_symlink():
+def _foreign(machine: Machine, path: str) -> list[str]:
+    """Return the operator's files and directories in a path from ``install``. Links and sockets hold no data."""
+    names = next((names for top, names in _NAMES.items() if PurePath(path).is_relative_to(top)), "")
+    place, pattern = machine.at(path), rf"({names})({re.escape(DRAFT)})?"
+    if place.is_symlink():
+        return []
+    entries = {f"{path}/{each.name}": each for each in sorted(place.glob("*"))}
+    if PurePath(path).parent == PurePath(places.RUNTIME) and place.is_file():
+        entries = {path: place}
+    return [
+        name
+        for name, each in entries.items()
+        if KEPT in each.name or not (each.is_symlink() or each.is_socket() or re.fullmatch(pattern, each.name))
+    ]
+
+
+def _delete(place: Path, but: Collection[Path] = ()) -> None:
+    if but:
+        for each in set(place.iterdir()).difference(but):
+            _delete(each)
+    elif place.is_dir() and not place.is_symlink():
         shutil.rmtree(place)
     else:
         place.unlink(missing_ok=True)
@@ -167,6 +199,8 @@ def _kept_of_ours(machine: Machine, part: Part, owned: Sequence[str], *, erase: 
             kept[path] = "edited" if is_shipped else ""
         elif reason := _reason_to_keep(machine, path):
             kept[path] = reason
+        else:
+            kept |= dict.fromkeys(_foreign(machine, path), "your own")
     return kept
 
 
@@ -184,7 +218,8 @@ def _reason_to_keep_secret(machine: Machine, settings: Installed, kept: Iterable
     """Return why the cluster secret stays. Any directory that stays may hold sealed data, which is lost without the secret."""
     if not settings.is_complete:
         return "the settings have a fault"
-    if any(os.path.isdir(machine.at(each)) for each in kept):  # noqa: PTH112 - may be closed
+    sealed = (f"{places.DATA}/", f"{places.BACKUPS}/")
+    if any(each.startswith(sealed) or os.path.isdir(machine.at(each)) for each in kept):  # noqa: PTH112 - may be closed
         return "for data or backups in the directories that stay"
     return ""
 
@@ -198,8 +233,10 @@ def _plan(machine: Machine, part: Part, *, erase: bool) -> dict[str, str]:
     if erase and part is SERVER:
         check = partial(_refuse_running_server, machine, settings.data_dir)
         machine.steps.append((f"check that no server uses {settings.data_dir}", check))
-    doomed = [each for each in _owned(machine, part) if each not in kept]
-    machine.steps += [(f"delete {each}", partial(_delete, machine.at(each))) for each in doomed]
+    for path in (each for each in _owned(machine, part) if each not in kept):
+        but = [machine.at(each) for each in kept if PurePath(each).parent == PurePath(path)]
+        step = f"delete the files of caserver in {path}" if but else f"delete {path}"
+        machine.steps.append((step, partial(_delete, machine.at(path), but)))
     return kept
 
 
@@ -261,7 +298,7 @@ COMMANDS = (
         "server and a workload agent, name one or both. Keys, settings and data stay. `caserver install /etc/caserver` "
         "brings the server back, and its former command without -join-file a host.\n\n"
         "With -erase, it deletes those, too. On the last server, that ends the CA, unless you have a backup and the cluster "
-        "secret elsewhere. It only names places that you have chosen: other directories, links and mounted file systems.\n\n"
+        "secret elsewhere. It keeps and names what is yours: other files and directories, links and mounted file systems.\n\n"
         "The program and the user caserver stay. Remove the program in the way that you installed it.",
         example="caserver uninstall -dry-run -erase",
         flags=options(DRY_RUN, _ERASE),

@@ -112,7 +112,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             if command.startswith("scp "):
                 copy(site, site[name], command)
             elif command == DOCTOR:
-                wait_until_healthy(site[name])  # a script is faster than the first election
+                assert "FAIL" not in site[name].run(command)  # install has waited for the first election
+                wait_until_healthy(site[name])
             else:
                 site[name].run(command)
         yield site

@@ -100,6 +100,8 @@ def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
     name = parsed.text("csr-file") or (parsed.arguments[0] if parsed.arguments else "")
     if not name:
         raise UsageError("The -csr-file flag is required")
+    if len({*parsed.arguments, name} - {"true"}) > 1:  # as in `-stale true`
+        raise UsageError("give one CSR; run the command once for each file")
     try:  # a private key in the same file must not be sent
         csr = pem.only(text_of(name, "CSR file"), pem.REQUEST_LABELS, "CSR").pem
     except ValueError as exc:

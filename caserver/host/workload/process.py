@@ -451,7 +451,7 @@ class Agent:
         if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload
             self._saved_authorities = settings.access.authorities
             self._authorities = Authorities(settings.access.authorities)
-        loop, services = asyncio.get_running_loop(), [each.service for each in settings.workloads]
+        loop, services = asyncio.get_running_loop(), [each.spiffe_id or each.service for each in settings.workloads]
         on_list = partial(loop.call_soon_threadsafe, self._new_servers.set) if access.follows else None
         self._settings = settings
         self._ca = servers_of(access, self._access[1], self._authorities, on_list, self._machine.runtime)

@@ -1,0 +1,61 @@
+"""Lets ``install`` wait for the first election, so that the next command finds a cluster that works."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from caserver.cli.output import complain, say
+from caserver.cli.waiting import pause
+from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.common.text import untrusted_json
+from caserver.common.text.quoting import printable
+
+if TYPE_CHECKING:
+    from caserver.server.config.agent_config import AgentConfig
+
+_STARTING = frozenset({"NoLeader", "NotFounded", "NotAVoter", "CANotInitialized", "ServerUnreachable"})
+_POLL = 0.2  # seconds
+_TIMEOUT = 3.0  # seconds for one server
+
+
+def wait_for_cluster(config: AgentConfig, *, seconds: float = 30.0) -> None:
+    """Wait until the servers have a leader and a root, unless one of them does not run yet.
+
+    Only ``tls.auto``, as ``init`` writes it, lets this verify the servers.
+    """
+    from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads asyncio
+    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415
+
+    if config.join_existing or not (config.auto_tls and config.https_servers()):
+        return
+    pems = HttpsCA(Keyring([decode_secret(each.reveal()) for each in config.cluster_secrets])).pems
+    settings = [
+        ClientSettings(each, https=True, ca_pems=pems, read_timeout=_TIMEOUT) for each in config.https_servers()
+    ]
+    clock = SystemClock()
+    deadline = clock.monotonic() + seconds
+    while True:
+        reasons = []
+        for each in settings:
+            try:
+                reasons += _reasons(each)
+            except (ClientError, ValueError):
+                say(f"{each.address} does not answer yet. A new cluster starts when all its servers run.")
+                return
+        if not reasons:
+            say("The cluster has a leader and a root.")
+            return
+        if clock.monotonic() >= deadline:
+            complain(f"Warning: the cluster is not ready after {seconds:.0f} s: {printable(reasons[0])}")
+            return
+        pause(_POLL)
+
+
+def _reasons(server: ClientSettings) -> list[str]:
+    """Return why a server is still starting."""
+    try:
+        answer = Client(server).call("GET", "/v1/status/ready").json()
+    except UnexpectedResponse as exc:  # 503 has the same body
+        answer = untrusted_json.decode(exc.text)
+    return [str(each["Reason"]) for each in answer.get("Degraded") or () if each["Code"] in _STARTING]
