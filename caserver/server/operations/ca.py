@@ -322,7 +322,7 @@ class CleanupDetails(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     path: str
     left: tuple[str, ...]  # descriptions; the leader does not check that the things still exist
     not_before: int  # epoch seconds of the first attempt
-    reason: str  # error of the latest attempt; empty if there was none since this leader was elected
+    reason: str  # why it is held back, or the error of this leader's latest attempt; empty if there is neither
 
 
 class CleanupsRead(Answer, frozen=True):

@@ -65,10 +65,18 @@ class ReadServers(Request[ServersRead], frozen=True):
     consistent: bool = False
 
 
-class BackupsRead(Answer, frozen=True):
-    """Code and reason of each problem with the automatic backups of one server."""
+class NewestBackup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The keys that a restore of a server's newest backup needs. The defaults stand for a first backup that is yet to come."""
 
-    problems: tuple[tuple[str, str], ...]
+    ca_epoch: int = 0
+    keys: tuple[str, ...] = ()  # labels in a device
+
+
+class BackupsRead(Answer, frozen=True):
+    """The automatic backups of one server."""
+
+    problems: tuple[tuple[str, str], ...]  # code and reason
+    newest: NewestBackup | msgspec.UnsetType = msgspec.UNSET  # from level 4 on, if the server writes backups
 
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)

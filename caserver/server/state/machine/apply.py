@@ -29,6 +29,7 @@ from caserver.server.state.machine.grants_apply import (
     with_freed_templates,
     without_expired_names,
 )
+from caserver.server.state.machine.inheritance import inheritance_of, next_epoch
 from caserver.server.state.machine.jwt_apply import add_jwt_keys, set_jwt_settings
 from caserver.server.state.machine.ledger import expired, hour_is_over, record, with_serials, without, without_roots
 from caserver.server.state.machine.pending_key import pending_after
@@ -71,6 +72,7 @@ from caserver.server.state.stored.commands import (
     SetServiceGrant,
     TrustCommand,
 )
+from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.stored.model import (
     HOUR,
     CARoot,
@@ -104,7 +106,8 @@ def raise_level(state: CAState, command: RaiseLevel) -> Step:
         return state, Refused(Reason.INVALID, f"the cluster is at level {state.level}")
     # An empty state keeps its index: the first configuration has index 1 at every level, and scripts use ``cas=1``.
     index = state.next_index if state.index else state.index
-    return replace(state, index=index, raised_to=command.to), Applied(index)
+    inheritance = inheritance_of(state) if command.to >= INHERITANCE_LEVEL else state.inheritance
+    return replace(state, index=index, raised_to=command.to, inheritance=inheritance), Applied(index)
 
 
 def initialize(state: CAState, command: Initialize) -> Step:
@@ -136,7 +139,7 @@ def begin_change(state: CAState, command: BeginChange) -> Step:
     if command.returns_to and state.root(command.returns_to) is None:  # it was removed since the change was planned
         return state, Refused(Reason.NO_SUCH_ROOT, f"{command.returns_to} is not listed")
     index = state.next_index
-    epoch = max(state.ca_epoch, state.epoch_given) + 1
+    epoch = next_epoch(state, command.request_id)
     change = Change(
         request_id=command.request_id,
         configuration=command.configuration,

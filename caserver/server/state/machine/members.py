@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from caserver.server.state.machine.federation_apply import restored_federation, restored_sequence
 from caserver.server.state.machine.grants_apply import restored_grants
+from caserver.server.state.machine.inheritance import restored_inheritance
 from caserver.server.state.machine.jwt_apply import restored_issuer, without_jwt_keys
 from caserver.server.state.machine.pending_key import without_pending_key
 from caserver.server.state.machine.restore_inputs import RestoreInputs
@@ -32,7 +33,7 @@ from caserver.server.state.machine.restore_rules import (
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.machine.theft import Theft, with_distrusted_root, without_key_copies
 from caserver.server.state.stored.jwt_issuer import key_purpose
-from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL, REMOVALS_LEVEL
+from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL, INHERITANCE_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.model import CAState, PendingKey
 from caserver.server.state.stored.sealed import HMAC_KEY_PURPOSE, PENDING_KEY_PURPOSE, root_key_purpose, secret_purpose
 
@@ -166,6 +167,10 @@ MEMBERS: Mapping[str, Member] = {
         theft=lambda state, _theft: without_pending_key(state),
         sealed={"sealed_key": SealedName("csr", _csr_digest, lambda _rest: PENDING_KEY_PURPOSE)},
         audit=Audit.SHOWN,
+    ),
+    # After all members that name keys. The line of the restore stands for it in the audit trail.
+    "inheritance": Member(
+        restore=FromLevel(INHERITANCE_LEVEL, restored_inheritance), theft=unchanged, sealed={}, audit=Audit.OMITTED
     ),
     "jwt": Member(
         restore=FromLevel(REMOVALS_LEVEL, restored_issuer),

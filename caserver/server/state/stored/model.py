@@ -58,7 +58,7 @@ class KeyName(Value, frozen=True):
 
     provider: str
     label: str
-    made: bool = False  # by this cluster, which therefore destroys it
+    made: bool = False  # by caserver, which therefore destroys it, unless the cluster has inherited it
 
 
 class StoredConfiguration(Value, frozen=True):
@@ -332,6 +332,14 @@ class Grants(Value, frozen=True):
     index: Index = Index(0)  # of the last change, also of the names of a host
 
 
+class Inheritance(Value, frozen=True):
+    """The keys that came with a backup of another cluster; ``state.machine.inheritance`` has the rules. Level 4."""
+
+    index: Index  # of the restore
+    epoch: int  # the objects at a backend up to this CA epoch
+    keys: tuple[str, ...]  # labels in a device
+
+
 class CAState(Value, frozen=True):
     """Everything that the servers replicate. Each member has a row of rules in ``state.machine.members``."""
 
@@ -363,6 +371,7 @@ class CAState(Value, frozen=True):
     federation: Federation | UnsetType = UNSET
     jwt: JWTIssuer | UnsetType = UNSET
     sequence: BundleSequence | UnsetType = UNSET
+    inheritance: Inheritance | UnsetType = UNSET
 
     @property
     def level(self) -> int:

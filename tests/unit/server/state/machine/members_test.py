@@ -157,6 +157,7 @@ def test_the_audit_trail_shows_every_decision():
     assert NAMES - members_in_audit_lines() == {
         *COUNTERS,
         *("cluster_id", "first_cluster_id", "chosen_domain", "sealed_hmac_key"),  # set once, or by a restore
+        "inheritance",  # only a restore decides it
         *("requests", "restoring"),  # work in progress
         *("ledger", "cleanups", "revocation", "removals"),  # the lines of their commands name each entry
     }
