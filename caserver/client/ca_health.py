@@ -108,6 +108,21 @@ def check_problems(name: str, degraded: Iterable[Any]) -> list[Check]:
     return found or [Check(name, "healthy")]
 
 
+def check_cleanups(cleanups: Iterable[Any], degraded: Iterable[Any]) -> list[Check]:
+    """Warn of each cleanup that is held back: the answer of ``/v1/connect/ca/cleanup``. A failed one is in ``degraded``."""
+    failed = " ".join(each["Reason"] for each in degraded if each["Code"] == "CleanupOwed")
+    return [
+        Check(
+            "cleanups",
+            f"{next(iter(each['Left']), 'a leftover')} stays at the provider {each['Provider']}: {each['Reason']}",
+            f"to keep it, or after you have removed it yourself, run: caserver connect ca cleanup forget {each['ID']}",
+            is_warning=True,
+        )
+        for each in cleanups
+        if each["Reason"] and f"cleanup {each['ID']} " not in failed
+    ]
+
+
 def check_expiry(forecast: Any) -> list[Check]:
     """Check that nothing expires unless a person acts soon: the answer of ``/v1/connect/ca/forecast``."""
     found, events = list[Check](), forecast["Events"]

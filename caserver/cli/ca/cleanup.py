@@ -43,7 +43,8 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
 COMMANDS = (
     Command(
         words="connect ca cleanup list",
-        description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds.",
+        description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds. "
+        "It holds back a key that the newest backups need, and leaves everything that came with a backup to you.",
         flags=api_flags(format_flag("text", "json")),
         run=_list,
     ),

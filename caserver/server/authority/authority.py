@@ -60,6 +60,7 @@ from caserver.server.authority.upgrade import finish_upgrade
 from caserver.server.authority.upkeep.cleanups import Cleanups
 from caserver.server.authority.upkeep.forecast import forecast
 from caserver.server.authority.upkeep.maintenance import Maintenance
+from caserver.server.authority.upkeep.needed_keys import AskBackups
 from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.validity import validity_problems
@@ -149,6 +150,7 @@ class Authority:
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
         checker: Checker | None,
         reach: KeyReach,
+        backups_of: AskBackups,
         download: Download,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
@@ -202,7 +204,7 @@ class Authority:
             clock=clock,
             entropy=entropy,
         )
-        self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, clock=clock)
+        self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, backups_of=backups_of, clock=clock)
         self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, clock=clock)
         self._revocations = Revocations(
             log,

@@ -60,6 +60,7 @@ from caserver.server.node.snapshots import PIECE, Backups
 from caserver.server.node.survey import Surveyor
 from caserver.server.node.to_leader import Hop, LeaderClient
 from caserver.server.operations.ca import Expiry, LeavesSigned
+from caserver.server.operations.cluster import BackupsRead, ReadBackups
 from caserver.server.operations.jwts import JWTSigned
 from caserver.server.operations.request import Answer, Request
 from caserver.server.providers.ports import Providers
@@ -199,6 +200,7 @@ def assemble(
         withheld=receipts.note_withheld,
         checker=checker,
         reach=reach,
+        backups_of=lambda server: _backups_of(server, log, schedule, leader),
         download=download,
     )
     hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard)
@@ -356,6 +358,13 @@ def assemble(
     }
     for_peer = partial(_for_peer, execute, log, raft)
     return Server(node, gate, tokens, authority, dispatcher, for_peer, background, schedule, guard)
+
+
+async def _backups_of(server: str, log: Log, schedule: BackupSchedule, leader: LeaderClient) -> BackupsRead:
+    """Return the report of one server about its automatic backups."""
+    if server == log.leadership.node:
+        return schedule.report()
+    return await leader.ask(server, Caller(source=log.leadership.node), ReadBackups())
 
 
 async def _for_peer(execute: Execute, log: Log, raft: Raft, caller: Caller, request: Request[Any]) -> Answer:

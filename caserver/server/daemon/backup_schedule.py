@@ -24,9 +24,10 @@ from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.health import Problem
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
-from caserver.server.operations.cluster import BackupsRead, ReadBackups
+from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups
 from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log
+from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.views.decisions import access_sum, decisions
 
 T = TypeVar("T")
@@ -66,6 +67,7 @@ class BackupSchedule:
         self._moved = asyncio.Event()
         self._retry = RetryTimer(clock, CHECK, RETRY_MAX)
         self._files: BackupFiles | None = None
+        self._inherited = set[Path]()  # files of the cluster that this one began from
         self._last: Backup | None = None
         self._last_at = 0.0  # monotonic
         self._regular: tuple[Backup, float] | None = None  # the last one that is not interim, with ``_last_at``
@@ -97,6 +99,12 @@ class BackupSchedule:
             found.append(("BackupNearLimit", reason))
         return tuple(found)
 
+    def report(self) -> BackupsRead:
+        """Return the problems, and the keys that the newest backup needs."""
+        if self._settings.dir is None:
+            return BackupsRead(self.problems())
+        return BackupsRead(self.problems(), self._last.needs if self._last else NewestBackup())
+
     async def run(self) -> None:
         """Write backups until cancelled. Another directory starts afresh, also if the former one hangs."""
         while True:
@@ -110,7 +118,7 @@ class BackupSchedule:
         return max(self._clock.monotonic() - monotonic, (self._clock.now() - backup.at).total_seconds())
 
     async def _read(self, _caller: Caller, _request: ReadBackups) -> BackupsRead:
-        return BackupsRead(self.problems())
+        return self.report() if self._log.state.level >= INHERITANCE_LEVEL else BackupsRead(self.problems())
 
     async def _keep(self, directory: Path) -> None:
         while True:
@@ -137,7 +145,8 @@ class BackupSchedule:
         pieces = await self._watched(self._save(), "a majority to confirm the state, and for its snapshot")
         if files != self._files_in(directory):  # a restore has just brought another CA
             return
-        add = partial(files.add, replaces=self._regular is not None and self._last is not self._regular[0])
+        replaces = self._regular is not None and self._last is not self._regular[0]
+        add = partial(files.add, replaces=replaces, inherited=self._inherited)
         adding = self._disk.run(add, pieces, self._clock.now(), self._settings.retain, self._last)
         backup = await self._watched(adding, disk)
         self._note(backup, is_interim=is_interim)

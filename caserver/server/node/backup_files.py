@@ -13,12 +13,16 @@ from pathlib import Path
 
 import structlog
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.common.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.snapshots import verify
+from caserver.server.operations.cluster import NewestBackup
+from caserver.server.state.machine.device_keys import keys_in_use
+from caserver.server.state.machine.inheritance import author
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import sealed_key_id
 from caserver.server.state.views.decisions import AccessSum, Decisions, decisions
@@ -68,6 +72,8 @@ class Backup(Struct, frozen=True):
     index: int
     restored_index: int
     first_cluster_id: str | None
+    author: tuple[str | None, int]  # see ``state.machine.inheritance``
+    needs: NewestBackup
 
     def is_ahead_of(self, state: CAState) -> bool:
         """Whether a state of the same CA lacks changes of this backup, and no later restore explains that."""
@@ -105,12 +111,22 @@ class BackupFiles(Struct, frozen=True):
         return None
 
     def add(
-        self, pieces: Sequence[bytes], at: datetime, retain: int, last: Backup | None = None, *, replaces: bool = False
+        self,
+        pieces: Sequence[bytes],
+        at: datetime,
+        retain: int,
+        last: Backup | None = None,
+        *,
+        replaces: bool = False,
+        inherited: set[Path] | None = None,
     ) -> Backup:
         """Write and verify a backup; only then remove all but ``retain``. OSError or InvalidArchive.
 
         After a restore, the ``last`` backup gets a name that keeps it: the restored file may be the wrong one. Otherwise,
         with ``replaces``, it is removed instead of an older one.
+
+        A file of the cluster that this one began from is never removed: that cluster may still run, and share the directory.
+        ``inherited`` collects such files, so that each is read once.
         """
         former = self._numbered(".snap")
         for _, draft in self._numbered(f".snap{DRAFT}"):  # left by a crash
@@ -137,10 +153,22 @@ class BackupFiles(Struct, frozen=True):
         others = [each for _, each in reversed(former) if each not in replaced]
         for old in (*replaced, *others[retain - 1 :]):
             try:
-                old.unlink(missing_ok=True)
+                self._remove_own(old, backup, set() if inherited is None else inherited)
+            except FileNotFoundError:
+                pass
             except OSError as exc:
                 _log.warning("an old backup cannot be removed", error=str(exc))
         return backup
+
+    def _remove_own(self, path: Path, newest: Backup, inherited: set[Path]) -> None:
+        if path in inherited:
+            return
+        # A file that no longer verifies goes: after a change of the secret, that is every older one.
+        if (old := self.accepted(path, content(path))) and old.author != newest.author:
+            inherited.add(path)
+            _log.info("kept a backup of the cluster that this one began from; delete it yourself", file=str(path))
+        else:
+            path.unlink()
 
     def _numbered(self, suffix: str) -> list[tuple[int, Path]]:
         """Return the files, oldest first. The number decides, because the clock may have jumped."""
@@ -166,4 +194,6 @@ class BackupFiles(Struct, frozen=True):
             index=snapshot.state.index,
             restored_index=snapshot.state.restored_index,
             first_cluster_id=snapshot.state.first_cluster_id,
+            author=author(snapshot.state),
+            needs=NewestBackup(snapshot.state.ca_epoch, tuple(keys_in_use(replace(snapshot.state, change=None)))),
         )

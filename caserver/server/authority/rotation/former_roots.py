@@ -39,6 +39,7 @@ from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBat
 from caserver.server.state.stored.results import Applied, Refused
 from caserver.server.state.views.evidence import Timing, weigh
 from caserver.server.state.views.holders import AFTER_RESTORE, Census
+from caserver.server.state.views.key_fates import destroys, key_warnings
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import offered
 from caserver.server.state.views.partner_views import (
@@ -237,6 +238,7 @@ def _decide(
     warnings = [
         f"this gives up the external root {each.id}: {way_to_return(state, each.pem)}" for each in gone if each.below
     ]
+    warnings += key_warnings(state, gone)
     warnings += [*withdrawal_warnings(state), *([_backup_advice(state)] if is_compromised else [])]
     plan = Plan(Effect.STORE, index, steps=steps, warnings=tuple(warnings))
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
@@ -284,7 +286,10 @@ def distrust_steps(state: CAState, root: CARoot | None) -> tuple[str, ...]:
     others = ["Discard the CSR, because its key was stored in the same place."] if state.pending_key else []
     others += ["Replace the keys of JWT-SVIDs, which ends all their tokens."] if state.jwt and state.jwt.keys else []
     if name := root.key_name:
-        return (f"{'Destroy' if name.made else 'Stop using'} the key {name.label} of {owner} {root.id}.", *others)
+        return (
+            f"{'Destroy' if destroys(state, name) else 'Stop using'} the key {name.label} of {owner} {root.id}.",
+            *others,
+        )
     return (f"Erase the key of {owner} {root.id} on all servers.", *others)
 
 
@@ -314,7 +319,7 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
         for each in _with_key_of(state, root)
         if each.distrusted_at is None
     ]
-    return (*found, _backup_advice(state))
+    return (*found, *key_warnings(state, [root]), _backup_advice(state))
 
 
 def _backup_advice(state: CAState) -> str:

@@ -21,6 +21,7 @@ from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.views.contacts import successors
 from caserver.server.state.views.holders import AFTER_RESTORE, Census
 from caserver.server.state.views.hosts import find_host, host_title
+from caserver.server.state.views.key_fates import key_warnings
 from caserver.server.state.views.lifecycle import is_replaceable
 from caserver.server.state.views.partner_views import READERS, revocation_warnings
 from caserver.server.state.views.reported import RevocationStep
@@ -151,6 +152,7 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
         found.append(
             f"JWT-SVIDs that the thief already has stay valid for up to {short_duration(state.jwt.settings.ttl)}"
         )
+    found += key_warnings(state, (root for root in state.roots if revocation and root.id in revocation.root_ids))
     return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
 
 

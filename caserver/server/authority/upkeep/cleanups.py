@@ -2,6 +2,8 @@
 
 Rotations, renewals and aborted changes add a pending cleanup to the state. The leader retries it until it succeeds. A
 provider may be gone for good, and only an operator knows that: operators can list the cleanups and abandon one.
+
+Two kinds of cleanup are held back. Inherited objects stay for the operator, and a key in a device waits for the backups.
 """
 
 from __future__ import annotations
@@ -20,18 +22,26 @@ from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, Pro
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
+from caserver.server.authority.upkeep.needed_keys import Answers, AskBackups, backups_of_servers, why_needed
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.server.providers.ports import Leftovers
 from caserver.server.state.log import Log, commit
 from caserver.server.state.machine.device_keys import keys_in_use
+from caserver.server.state.machine.inheritance import is_inherited
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import EndCleanup
 from caserver.server.state.stored.model import CAState, PendingCleanup
 from caserver.server.state.stored.results import Applied, Reason, Refused
+from caserver.server.state.views.lifecycle import IDLE
 
 RETRY_MIN, RETRY_MAX = 60.0, 600.0  # seconds between two attempts
 TIMEOUT = 10.0  # seconds for one attempt, during which rotations wait
+ASK_AGAIN = 5.0  # seconds, while a key waits for the backups
+
+_INHERITED = (
+    "it is older than a restore, so this cluster never removes it: the cluster that saved the backup may still need it"
+)
 
 _log = structlog.get_logger("caserver.authority.cleanups")
 
@@ -39,12 +49,14 @@ _log = structlog.get_logger("caserver.authority.cleanups")
 class Cleanups:
     """Attempts, lists and abandons pending cleanups."""
 
-    def __init__(self, log: Log, *, tasks: ExclusiveTasks, keys: CAKeys, clock: Clock) -> None:
+    def __init__(self, log: Log, *, tasks: ExclusiveTasks, keys: CAKeys, backups_of: AskBackups, clock: Clock) -> None:
         self._log = log
         self._tasks = tasks
         self._keys = keys
+        self._backups_of = backups_of
         self._clock = clock
         self._backoffs: dict[str, RetryTimer] = {}  # of failed cleanups, by ID
+        self._waits: dict[str, RetryTimer] = {}  # of keys that wait for the backups, which is no failure
 
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
@@ -59,14 +71,17 @@ class Cleanups:
     def begin_term(self) -> None:
         """Forget failed attempts: a new leader tries all cleanups at once."""
         self._backoffs.clear()
+        self._waits.clear()
 
     def pauses(self, state: CAState) -> dict[str, float]:
-        """Return the seconds until the next attempt, for each cleanup that waits after a failure."""
-        backoffs = {each.id: self._backoffs.get(each.id) for each in state.cleanups}
-        return {name: backoff.remaining for name, backoff in backoffs.items() if backoff and backoff.remaining > 0}
+        """Return the seconds until the next attempt, for each cleanup that has failed or is held back."""
+        pauses = {each.id: self._pause(state, each) for each in state.cleanups}
+        return {name: seconds for name, seconds in pauses.items() if seconds > 0}
 
     async def attempt(self, cleanup: PendingCleanup) -> bool:
         """Attempt one cleanup, unless another task is running; return whether it is done."""
+        if await self._waits_for_backups(cleanup):  # outside of the task, so that no rotation waits for the answers
+            return False
         return not self._tasks.busy and await self._tasks.run(partial(self._attempt, cleanup), provider_timeout=TIMEOUT)
 
     async def destroy_unused_keys(self) -> None:
@@ -80,17 +95,43 @@ class Cleanups:
         """List all pending cleanups."""
         await self._log.barrier()
         state = self._log.state
-        return CleanupsRead(tuple(self._described(state, each) for each in state.cleanups))
+        has_keys = any(each.destroys for each in state.cleanups)
+        backups = await backups_of_servers(self._log, self._backups_of) if has_keys else {}
+        return CleanupsRead(tuple(self._described(state, each, backups) for each in state.cleanups))
 
     async def abandon(self, write: Write, request: AbandonCleanup) -> Removed:
         """Abandon one cleanup; NotFound if it is not pending."""
         decide = partial(self._abandon, request)
         return await write.once(decide, repeated=lambda _, record: Removed(record.index), turn=self._tasks)
 
+    def _pause(self, state: CAState, cleanup: PendingCleanup) -> float:
+        if self._is_left_to_operator(state, cleanup):
+            return IDLE
+        timers = (self._backoffs.get(cleanup.id), self._waits.get(cleanup.id))
+        return max((each.remaining for each in timers if each), default=0.0)
+
+    def _is_left_to_operator(self, state: CAState, cleanup: PendingCleanup) -> bool:
+        """Return whether a cleanup would remove something inherited. That of a provider without a backend removes nothing."""
+        return is_inherited(state, cleanup) and bool(cleanup.destroys or self._keys.cleanup(cleanup.configuration))
+
+    async def _waits_for_backups(self, cleanup: PendingCleanup) -> bool:
+        if not cleanup.destroys:
+            return False
+        backups = await backups_of_servers(self._log, self._backups_of)
+        wait = self._waits.pop(cleanup.id, None) or RetryTimer(self._clock, ASK_AGAIN, ASK_AGAIN)
+        if reason := why_needed(self._log.state, cleanup.destroys.label, backups):
+            if reason != wait.error:
+                _log.warning("the CA key is not destroyed yet", key=cleanup.destroys.label, reason=reason)
+            wait.failed(reason)
+            self._waits[cleanup.id] = wait
+        return bool(reason)
+
     async def _attempt(self, cleanup: PendingCleanup) -> bool:
         state = self._log.state
         if cleanup not in state.cleanups:
             return True
+        if self._is_left_to_operator(state, cleanup):  # a restore may have come first
+            return False
         try:
             await self._tasks.at_provider(self._remove(state, cleanup))
         except (CaserverError, Corrupt) as exc:
@@ -142,7 +183,7 @@ class Cleanups:
                 f'no cleanup "{request.cleanup_id[:64]}" is pending: it was done, was abandoned or never existed; '
                 "`caserver connect ca cleanup list` shows the pending ones"
             )
-        described = self._described(state, cleanup)
+        described = self._described(state, cleanup, {})
         command = EndCleanup(
             at=epoch_seconds(self._clock), root_id=cleanup.root_id, epoch=cleanup.epoch, request_id=caller.request_id
         )
@@ -155,7 +196,7 @@ class Cleanups:
             case Refused(detail=detail):
                 raise NotFound(f"the cleanup is not pending any more: {detail}")
 
-    def _described(self, state: CAState, cleanup: PendingCleanup) -> CleanupDetails:
+    def _described(self, state: CAState, cleanup: PendingCleanup, backups: Answers) -> CleanupDetails:
         found = self._leftovers(state, cleanup) or Leftovers("", "", "", ())
         return CleanupDetails(
             id=cleanup.id,
@@ -165,8 +206,13 @@ class Cleanups:
             path=found.path,
             left=found.objects,
             not_before=cleanup.not_before,
-            reason=self._error(cleanup),
+            reason=self._why_held(state, cleanup, backups) or self._error(cleanup),
         )
+
+    def _why_held(self, state: CAState, cleanup: PendingCleanup, backups: Answers) -> str:
+        if self._is_left_to_operator(state, cleanup):
+            return _INHERITED
+        return why_needed(state, cleanup.destroys.label, backups) if cleanup.destroys else ""
 
     def _leftovers(self, state: CAState, cleanup: PendingCleanup) -> Leftovers | None:
         if cleanup.destroys:

@@ -1,0 +1,255 @@
+"""A cluster destroys no key that a copy, the original or the newest backup needs."""
+
+import contextlib
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caserver.client.ca_health import check_cleanups
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.upkeep.needed_keys import why_needed
+from caserver.server.config.snapshot_settings import SnapshotSettings
+from caserver.server.daemon.supervision import Supervisor
+from caserver.server.internode.releases import Release
+from caserver.server.keys.sealed_values import SnapshotKeys
+from caserver.server.node.snapshots import verify
+from caserver.server.operations.ca import (
+    AbandonCleanup,
+    DistrustRoot,
+    MakeCSR,
+    ReadCleanups,
+    RenewIntermediate,
+    RotateRoot,
+    WithdrawRoot,
+)
+from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups
+from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.commands import RaiseLevel
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.model import CAState
+from tests.features.backups.schedule_test import files, newest, started
+from tests.features.hsm.provider_test import Lab, server
+from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.token import MemoryModule, MemoryToken
+from tests.testkit.rigs.assembled import assembled
+from tests.testkit.rigs.nodes import CLUSTER_ID, DAY, KEYRING, WithoutHandshakes, active, running
+
+VAULT = {"Address": "https://v", "Token": "s.t", "RootPKIPath": "root", "IntermediatePKIPath": "inter"}
+OVERDUE = (("BackupOverdue", "the disk is full"),)
+
+
+def log_with(state):
+    log = FakeLog()
+    log._shared.machine.state = state
+    return log
+
+
+@contextlib.asynccontextmanager
+async def cluster(token, state=None, *, seed=1, vault=None, clock=None):
+    module, log = MemoryModule(token), log_with(state or CAState())
+    initial = parse_initial("pkcs11", {"cluster_id": CLUSTER_ID} if seed == 1 else {})
+    async with running(server(log, module, clock or ManualClock(), initial=initial, seed=seed, vault=vault)) as node:
+        yield Lab(node, module)
+
+
+def begun_from(backup):
+    return restored_state(CAState(raised_to=HIGHEST_LEVEL), backup, 0)
+
+
+async def cleanups(lab):
+    return (await lab.node.execute(Caller(), ReadCleanups())).cleanups
+
+
+@pytest.mark.parametrize("way", ["a new cluster", "an empty running cluster", "a newer backup into the copy"])
+async def test_a_copy_destroys_its_own_keys_and_lists_those_of_the_original(way):
+    token = MemoryToken()
+    async with cluster(token) as original:
+        early = original.node.state
+        await original.node.change(RotateRoot())
+        await original.csr()
+        backup, theirs = original.node.state, set(token.made)
+        first = {"a new cluster": begun_from(backup), "a newer backup into the copy": begun_from(early)}.get(way)
+        async with cluster(token, first, seed=2) as copy:
+            left = set(token.made) - theirs  # of the empty cluster
+            if way != "a new cluster":
+                await copy.restore(backup)
+            plan = await copy.node.change(DistrustRoot(root_id=""))
+            own = copy.label
+            await copy.node.change(DistrustRoot(root_id=""))
+
+            assert await copy.keys_after(30 * DAY) == {*theirs, *left, copy.label} != {*theirs, *left, own}
+            listed = await cleanups(copy)
+            assert {each.left for each in listed} == {(f"key {label}",) for label in theirs}
+            assert all("never removes it" in each.reason for each in listed)
+            assert copy.node.authority.degraded == ()
+            assert any(step.startswith(f"Stop using the key {original.label} ") for step in plan.steps)
+            assert any(f"leaves {original.label} in the device" in each for each in plan.warnings)
+
+            await copy.node.execute(Caller(request_id="forget"), AbandonCleanup(listed[0].id))
+            assert await copy.keys_after() >= theirs
+        assert await original.signs() == 2
+
+
+async def test_a_copy_does_not_finish_a_cleanup_of_the_original():
+    token = MemoryToken()
+    async with cluster(token) as original:
+        stolen = original.label
+        await original.node.change(DistrustRoot(root_id=""))
+        async with cluster(token, begun_from(original.node.state), seed=2) as copy:
+            assert stolen in await copy.keys_after()
+        assert stolen not in await original.keys_after()
+
+
+async def test_a_restore_of_an_own_backup_changes_no_owner():
+    token = MemoryToken()
+    async with cluster(token) as original, cluster(token, begun_from(original.node.state), seed=2) as copy:
+        await copy.node.change(RotateRoot())
+        await copy.restore(copy.node.state)
+        await copy.node.change(RotateRoot())
+
+        assert await copy.keys_after(30 * DAY) == {original.label, copy.label}
+
+
+async def test_a_cluster_that_a_former_release_has_restored_keeps_its_keys_also_after_the_upgrade():
+    token = MemoryToken()
+    async with cluster(token) as original:
+        former = restored_state(CAState(raised_to=3), replace(original.node.state, raised_to=3), 0)
+        assert former.inheritance is UNSET
+        upgraded, _ = apply(former, RaiseLevel(0, HIGHEST_LEVEL))
+        for seed, state in enumerate((former, upgraded), 2):
+            async with cluster(token, state, seed=seed) as copy:
+                await copy.node.change(DistrustRoot(root_id=""))
+                own = copy.label
+                await copy.node.change(DistrustRoot(root_id=""))
+
+                kept = await copy.keys_after()
+                assert (original.label in kept, own in kept) == (True, state is former)
+
+
+async def test_two_copies_and_the_original_keep_their_intermediates_in_one_vault():
+    clock, token = ManualClock(), MemoryToken()
+    vault = FakeVault(clock)
+    async with contextlib.AsyncExitStack() as stack:
+        original = await stack.enter_async_context(cluster(token, vault=vault, clock=clock))
+        await original.update("vault", **VAULT)
+        state = begun_from(original.node.state)
+        copies = [
+            await stack.enter_async_context(cluster(token, state, seed=seed, vault=vault, clock=clock))
+            for seed in (2, 3)
+        ]
+        for lab in (*copies, *copies, original, original, *copies):
+            await lab.node.change(RenewIntermediate(), request_id=lab.node.entropy.bytes(8).hex())
+            await clock.advance(120)
+            in_use = {active(each.node).epoch for each in (original, *copies) if each.node.state.index > state.index}
+            assert {epoch for _, epoch in vault.issuers} >= {*in_use, active(original.node).epoch}
+
+        assert len(vault.issuers) == 3
+        assert [len(await cleanups(each)) for each in (original, *copies)] == [0, 1, 1]
+
+
+@contextlib.asynccontextmanager
+async def backed_up(directory, log):
+    module, clock = MemoryModule(MemoryToken()), ManualClock()
+    built = assembled(
+        log,
+        keyring=KEYRING,
+        clock=clock,
+        entropy=SeededEntropy(1),
+        workers=WithoutHandshakes(),
+        providers={"pkcs11": module.factory(clock)},
+        initial=parse_initial("pkcs11", {}),
+    )
+    built.backup_schedule.configure(SnapshotSettings(directory, 3600, retain=3))
+    async with contextlib.AsyncExitStack() as stack:
+        for name in ("authority", "backups"):
+            await stack.enter_async_context(Supervisor().running(name, built.background[name]))
+            await settle()
+        await clock.advance(1)
+        yield lambda request: built.node.leader.execute(Caller(), request), clock, module.token
+
+
+@pytest.mark.parametrize("level", [3, HIGHEST_LEVEL])
+async def test_a_key_stays_until_a_backup_names_its_successor(tmp_path, level):
+    directory, log = tmp_path / "backups", log_with(CAState(raised_to=level))
+    log.releases["n1"] = Release("0.3.0", level)
+    async with backed_up(directory, log) as (execute, clock, token):
+        stolen = log.state.active_root
+        await execute(MakeCSR())
+        await clock.advance(1)
+        keys = set(token.made)
+        directory.rename(tmp_path / "away")
+        directory.touch()  # no backup can be written
+
+        plan = await execute(DistrustRoot(root_id=""))
+        await execute(WithdrawRoot(root_id=stolen.id))
+        await clock.advance(300)
+
+        assert any(f"destroys {stolen.key_name.label} after the next automatic backup" in w for w in plan.warnings)
+        assert (log.state.root(stolen.id), keys < set(token.made)) == (None, True)
+        reasons = {each.reason for each in (await execute(ReadCleanups())).cleanups}
+        assert reasons == {"n1 must first write a backup that names its successor"}
+        assert ((await execute(ReadBackups())).newest is UNSET) == (level == 3)  # a former release cannot read it
+
+        directory.unlink()
+        await clock.advance(70)
+
+        saved = verify(newest(directory).read_bytes(), SnapshotKeys(KEYRING)).state
+        assert set(token.made) == {saved.active_root.key_name.label}
+
+
+@pytest.mark.parametrize(
+    ("answers", "reason"),
+    [
+        (("off", "off"), ""),
+        (("new", "new"), ""),
+        (("off", "new", "silent"), ""),
+        (("new", "has the key"), "n2 must first write"),
+        (("earlier", "new", "none yet"), "n1, n3 must first write"),
+        (("new", "former release fails"), "n2 must first write"),
+        (("off", "off", "silent"), "n3 must first answer"),
+    ],
+)
+async def test_which_answers_of_the_servers_let_a_key_go(answers, reason):
+    async with cluster(MemoryToken()) as lab:
+        await lab.node.change(RotateRoot())
+        state = lab.node.state
+    kinds = {
+        "off": BackupsRead(()),
+        "new": BackupsRead(OVERDUE, NewestBackup(state.ca_epoch, ("successor",))),
+        "has the key": BackupsRead((), NewestBackup(state.ca_epoch, ("key", "successor"))),
+        "earlier": BackupsRead((), NewestBackup(state.ca_epoch - 1, ("predecessor",))),
+        "none yet": BackupsRead((), NewestBackup()),
+        "former release fails": BackupsRead(OVERDUE),
+        "silent": None,
+    }
+
+    found = why_needed(state, "key", {f"n{number}": kinds[each] for number, each in enumerate(answers, 1)})
+
+    assert (found.startswith(reason), bool(found)) == (True, bool(reason))
+
+
+def test_doctor_names_a_key_that_is_held_back_but_not_twice_one_that_fails():
+    listed = [
+        {"ID": name, "Provider": "pkcs11", "Left": [f"key {name}"], "Reason": reason}
+        for name, reason in (("1", "it waits"), ("12", "the device is away"), ("3", ""))
+    ]
+
+    (check,) = check_cleanups(listed, [{"Code": "CleanupOwed", "Reason": "cleanup 12 failed and will be retried"}])
+
+    assert (check.result, check.is_warning) == ("key 1 stays at the provider pkcs11: it waits", True)
+    assert check.remedy.endswith("cleanup forget 1")
+
+
+async def test_a_copy_removes_no_backup_of_the_original(tmp_path):
+    async with started(tmp_path) as original:
+        await original.clock.advance(30)
+        theirs = {path.read_bytes() for path in files(tmp_path).values()}
+    async with started(tmp_path, log=log_with(begun_from(original.log.state)), clock=original.clock) as copy:
+        await copy.clock.advance(100)
+
+    kept = {path.read_bytes() for path in tmp_path.iterdir()}
+    assert (len(theirs), theirs < kept, len(kept)) == (2, True, 4)
