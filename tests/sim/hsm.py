@@ -3,12 +3,14 @@
     named keys exist     the token has every key that the committed roots, configuration or CSR name
     announced first      a key is made only for a CSR, or after a committed change has named it
     operator's keys      a key that an operator has made is never destroyed
+    a copy's keys        a key that a backup of a copy of the cluster has brought is never destroyed
     released for good    no root takes a key whose cleanup is pending
     keys stay inside     no state and no disk has a private key of the token, plain or sealed
     a leader can sign    at the end, leadership leaves a server without its device (``hsm_operators.py``)
     no forgotten key     after the cleanups, the state names every key that the cluster has made
 
-The last one exempts keys that a restore has dropped or an operator has adopted, and the key of a CSR that was never committed.
+The last one exempts keys that a restore has dropped, that an operator has adopted or that a cleanup lists for the operator, and
+the key of a CSR that was never committed.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from tests.sim.witness import Witness
 
 PROVIDER = "pkcs11"
+COPY = "a copy"  # ``first_cluster_id`` in the backups of a copy
 LATENCY = 0.01  # seconds of a job at most, unless the device hangs
 REQUEST: ContextVar[object] = ContextVar("REQUEST", default=None)  # that the running task works for
 
@@ -72,6 +75,7 @@ class Hsm:
         self._named: set[str] = set()  # by any committed state
         self._adopted: set[str] = set()  # by KeyLabel; the cluster may have made them
         self._dropped: set[str] = set()  # by a restore
+        self._needed: set[str] = set()  # by a copy, whose backup was restored
         witness.observers.append(self._committed)
 
     def heal(self) -> None:
@@ -89,6 +93,8 @@ class Hsm:
         if isinstance(job, Destroy):
             if job.label in self.token.foreign:
                 self._witness.fail(f"{life.name} destroys the operator's key {job.label}")
+            if job.label in self._needed:
+                self._witness.fail(f"{life.name} destroys the key {job.label}, which a copy needs")
             self._named_keys_exist()
         if had != (job.label in self.token.made):
             event = "destroyed" if had else "made"
@@ -104,6 +110,9 @@ class Hsm:
         before, self.state = self.state, state
         if state.restored_index != before.restored_index:
             self._dropped |= _labels(before)
+            if before.restoring and before.restoring.state.first_cluster_id == COPY:
+                self._witness.count("restore of a copy's backup")
+                self._needed |= _labels(state)
         if (labels := _labels(state)) != _labels(before):
             self._note(f"token: the state names {sorted(labels)}")
         self._named |= labels
@@ -128,6 +137,8 @@ class Hsm:
         for label in sorted(self.token.made.keys() - _labels(self.state) - self._adopted):
             if label in self._dropped:
                 self._witness.count("key left by a restore")
+            elif any(each.destroys and each.destroys.label == label for each in self.state.cleanups):
+                self._witness.count("key left for the operator")
             elif label not in self._named:
                 self._witness.count("key left by a CSR that was never committed")
             else:

@@ -21,8 +21,12 @@ from caserver.server.operations.ca import (
 )
 from caserver.server.operations.request import Request
 from caserver.server.providers.pkcs11.jobs import Create, Destroy
+from caserver.server.state.machine.inheritance import is_inherited
+from caserver.server.state.machine.restore_apply import restored_state
+from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
+from caserver.server.state.stored.model import CAState
 from tests.sim.faults import Faults
-from tests.sim.hsm import PROVIDER, Hsm
+from tests.sim.hsm import COPY, PROVIDER, Hsm
 from tests.sim.node import Life
 from tests.sim.workload import Clients, GaveUp
 
@@ -45,7 +49,7 @@ class HsmOperators:
 
     async def act(self) -> None:
         """Send one random request, or cause one fault."""
-        if self._chance.random() < RESTS and any(each.destroys for each in self._hsm.state.cleanups):
+        if self._chance.random() < RESTS and _has_keys_to_destroy(self._hsm.state):
             await self._await_cleanup()
         if not self._faults.lives:
             return
@@ -64,6 +68,7 @@ class HsmOperators:
             (self._clients.install_chain, 5),
             (self.back_up, 8 * restores),
             (self.restore_any, 8 * restores),
+            (self.restore_from_copy, 8 * restores),
             (self.lose_device, 8),
             (self.hang_device, 6),
             (self.kill_at_token, 6),
@@ -143,6 +148,14 @@ class HsmOperators:
             self._clients.saved = self._chance.choice(self._backups)
             await self._clients.restore(life)
 
+    async def restore_from_copy(self, life: Life) -> None:
+        """Restore the backup of another cluster that has begun from the present state, and uses the same token."""
+        if life.state.active_root is not None and life.state.level >= INHERITANCE_LEVEL:
+            copy = restored_state(CAState(raised_to=life.state.level, first_cluster_id=COPY), life.state, 0)
+            self._clients.saved = b"".join(await self._clients.ask(life, lambda: life.backups.save(copy)))
+            await self._clients.restore(life)
+            await self.distrust(life)
+
     def _former_root(self, life: Life) -> str:
         return self._chance.choice([root.id for root in life.state.roots if not root.active] or [""])
 
@@ -193,4 +206,8 @@ class HsmOperators:
     def has_cleaned_up(self) -> bool:
         """Whether no key waits for its destruction."""
         state = self._hsm.state
-        return state.change is None and not any(each.destroys for each in state.cleanups)
+        return state.change is None and not _has_keys_to_destroy(state)
+
+
+def _has_keys_to_destroy(state: CAState) -> bool:
+    return any(each.destroys and not is_inherited(state, each) for each in state.cleanups)

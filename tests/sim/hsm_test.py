@@ -15,6 +15,7 @@ SEEDS_PER_BUG = 20  # the first few usually find it
 FOUND = {
     "a cleanup that destroys the former key": "which the token lacks",
     "a cleanup that destroys no key": "is forgotten in the token",
+    "a cleanup that destroys an inherited key": "which a copy needs",
     "a leader that stays without its device": "for a leader that can sign",
 }
 
@@ -37,6 +38,7 @@ def test_runs_are_repeatable():
 
 @pytest.mark.parametrize("bug", PLANTED_IN_HSM)
 def test_a_planted_bug_is_found(bug: str):
-    reports = (simulate(seed, steps=30, parts=PLANTED_IN_HSM[bug], hsm=True) for seed in range(1, SEEDS_PER_BUG + 1))
+    options = {"steps": STEPS, "restores": True} if "inherited" in bug else {"steps": 30}
+    reports = (simulate(seed, parts=PLANTED_IN_HSM[bug], hsm=True, **options) for seed in range(1, SEEDS_PER_BUG + 1))
 
     assert FOUND[bug] in next((each.violation for each in reports if each.violation), "")

@@ -226,6 +226,12 @@ def _destroys_no_key(life: Life) -> None:
     cleanups._remove = lambda state, cleanup: asyncio.sleep(0) if cleanup.destroys else remove(state, cleanup)
 
 
+def _destroys_inherited_keys(life: Life) -> None:
+    """A cluster takes the keys that came with a backup for its own."""
+    cleanups: Any = life.authority._cleanups
+    cleanups._is_left_to_operator = lambda _state, _cleanup: False
+
+
 def _leads_without_a_device(life: Life) -> None:
     """A leader that cannot sign keeps the leadership."""
     reach: Any = life.authority._reach
@@ -300,6 +306,7 @@ PLANTED_IN_CHANGES: dict[str, Parts] = {
 PLANTED_IN_HSM: dict[str, Parts] = {
     "a cleanup that destroys the former key": Parts(change_life=_destroys_the_former_key),
     "a cleanup that destroys no key": Parts(change_life=_destroys_no_key),
+    "a cleanup that destroys an inherited key": Parts(change_life=_destroys_inherited_keys),
     "a leader that stays without its device": Parts(change_life=_leads_without_a_device),
 }
 
