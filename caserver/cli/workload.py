@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import loading
-from caserver.cli.api import API_FLAGS, client_settings
+from caserver.cli.api import API_FLAGS, client_settings, token_file
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
-from caserver.client.client import variable
 
 if TYPE_CHECKING:
     from caserver.host.workload.settings import Settings
@@ -125,6 +124,8 @@ _API = (
 
 def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
     """Read files, flags and environment; InvalidConfig names every fault."""
+    from msgspec.structs import replace  # noqa: PLC0415 - loads slowly
+
     from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
     flags = {each.key: parsed.given[each.name] for each in (*_AGENT, *_API) if each.key and each.name in parsed.given}
@@ -136,13 +137,17 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
     service = parsed.text("service")
     if workload and not service:
         raise UsageError("-out, -socket, -exec, -exec-roots and -check need -service")
-    return read_settings(
+    settings = read_settings(
         parsed.texts("config-file"),
         flags=flags,
         workloads={service: workload} if service else {},
-        token_file=variable(environ, "HTTP_TOKEN_FILE"),
+        token_file=token_file(parsed, environ),
         client=client_settings(parsed, environ),
     )
+    if parsed.text("token") and settings.access.credentials is not None:
+        warning = "-token is ignored, because token_file, login, join or state_dir is set; remove one of them"
+        return replace(settings, warnings=(*settings.warnings, warning))
+    return settings
 
 
 def _paths(parsed: Parsed, flags: Mapping[str, str]) -> dict[str, str]:
