@@ -45,6 +45,12 @@ _SURROGATES = range(0xD800, 0xE000)
 _LISTED = {"check", "service", "watches"}  # blocks that Consul accepts several times in one file
 _END = "end of file"
 _SYNTAX_REMEDY = "check quotes, commas and braces up to here"
+_JSON_STRING = re.compile(r'"(?>(?:[^"\\\n]++|\\.)*)"?')
+_NOT_JSON = (  # outside of strings
+    (r"```", "remove the lines with ```"),
+    (r"//|/\*|#", "remove the comments, which JSON does not have"),
+    (r",\s*+[]}]", "remove the comma before a closing bracket"),
+)
 # First character of a token that has no end -> problem and remedy.
 _UNFINISHED = {
     '"': ("the text has no closing quote on its line", r"write \n for a line break, or use a heredoc (<<EOF)"),
@@ -96,8 +102,13 @@ def parse_json(name: str, text: str, *, max_values: int = untrusted_json.MAX_VAL
     try:
         values = untrusted_json.decode(text, max_values=max_values)
     except ValueError as exc:
-        return _failed(name, str(exc), _SYNTAX_REMEDY)
+        return _failed(name, str(exc), _json_remedy(text))
     return Document(name, values) if isinstance(values, dict) else _failed(name, "not a JSON object", "write { ... }")
+
+
+def _json_remedy(text: str) -> str:
+    bare = _JSON_STRING.sub('""', text)
+    return next((remedy for pattern, remedy in _NOT_JSON if re.search(pattern, bare)), _SYNTAX_REMEDY)
 
 
 def parse_hcl(name: str, text: str, *, is_file: bool = False) -> Document:
@@ -112,7 +123,7 @@ def parse_policy(name: str, text: str) -> Document:
     try:
         return Document(name, json.loads(text, object_pairs_hook=_with_repeats))
     except ValueError as exc:
-        return _failed(name, f"invalid JSON: {exc}", _SYNTAX_REMEDY)
+        return _failed(name, f"invalid JSON: {exc}", _json_remedy(text))
     except RecursionError:
         return _failed(name, *_TOO_DEEP)
 

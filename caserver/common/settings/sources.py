@@ -227,7 +227,8 @@ def _in_directory(value: object, directory: Path) -> object:
 
 def _holds_secret(value: object, key: str = "") -> bool:
     if isinstance(value, Mapping):
-        return any(_holds_secret(each, "token" if key == "tokens" else name) for name, each in value.items())
+        members = (each for each in value.items() if (key, each[0]) != ("pkcs11", "token"))  # that is a label
+        return any(_holds_secret(each, "token" if key == "tokens" else name) for name, each in members)
     if isinstance(value, list):
         return any(_holds_secret(each, key) for each in value)
     return bool(value) and fold(key) in _SECRET_KEYS

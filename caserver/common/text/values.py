@@ -45,6 +45,8 @@ class Misread(ValueError):
 
 def read(kind: Kind | None, text: str, warn: Warn) -> str:
     """Return one value in its plain spelling; Misread. To read the result again changes nothing."""
+    if kind in _TAKE_BLANKS and text != text.strip():
+        warn("white space at the beginning or end counts as part of the value; check quotes, and line ends (CRLF)")
     return _READERS[kind](text, warn) if kind in _READERS else text
 
 
@@ -135,6 +137,7 @@ def _audience(text: str, warn: Warn) -> str:
     return text
 
 
+_TAKE_BLANKS = (Kind.READ, Kind.WRITE, Kind.SOCKET, Kind.SERVICE, Kind.AUDIENCE)  # no later check refuses them
 _LISTED = (Kind.WORD, Kind.SERVICE, Kind.TRUST_DOMAIN, Kind.HOST, Kind.ADDRESS)
 _READERS: Mapping[Kind | None, Callable[[str, Warn], str]] = {
     Kind.CONTENT: _content,

@@ -14,6 +14,8 @@ from caserver.cli.agent import load
 from caserver.cli.flags import Kind, Takes, UsageError, parse
 from caserver.errors import InvalidConfig
 from caserver.host.signer.settings import read_settings as read_signer
+from caserver.server.providers.registry import config_formats
+from caserver.server.state.settings.configuration import parse_initial
 
 ME = pwd.getpwuid(os.getuid())
 WEB = {"service": "web", "out": "/run/web"}
@@ -120,6 +122,44 @@ def test_names_lose_commas_and_final_dots():
     for given in (spelling, [spelling]):
         assert [*server("-config-file", file_of({"tls": {"auto": True, "names": given}})).tls.names] == expected
     assert [*server(CASERVER_TLS_AUTO="true", CASERVER_TLS_NAMES=spelling).tls.names] == expected
+
+
+@pytest.mark.parametrize("spelling", ["Example.ORG.", "spiffe://example.org"])
+def test_a_new_ca_gets_the_same_trust_domain_from_flag_and_setting(spelling):
+    configuration = parse_initial(None, {"trust_domain": spelling}, config_formats({}, None))
+
+    assert VERBS["init"].parse([f"-trust-domain={spelling}"]).text("trust-domain") == "example.org"
+    assert configuration.trust_domain == "example.org"
+
+
+def test_the_line_end_of_a_windows_script_causes_a_warning(capsys):
+    VERBS["workload"].parse(["-out=/run/web\r"])
+    by_file = agent("-config-file", file_of({"workload": {"web": {"directory": "/run/web\r"}}}))
+
+    assert "-out: white space at the beginning or end" in capsys.readouterr().err
+    assert "workload.web.directory: white space at the beginning or end" in by_file.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        ('// web\n{"log_json": true}', "remove the comments"),
+        ('{"servers": ["https://a#b"],\n}', "remove the comma"),
+        ("```json\n{}\n```", "remove the lines with ```"),
+    ],
+)
+def test_json_as_people_write_it_is_refused_with_the_cause(text, remedy):
+    Path("a.json").write_text(text)
+
+    with pytest.raises(InvalidConfig, match=remedy):
+        agent("-config-file=a.json")
+
+
+def test_the_flag_for_the_token_is_used_or_causes_a_warning():
+    parsed = VERBS["workload"].parse([*flags(**WEB), "-token=secret"])
+
+    assert workload._read(parsed, {"CONSUL_HTTP_TOKEN_FILE": "/token"}).access.credentials is None
+    assert agent(*flags(**WEB), "-token=secret", "-token-file=/token").warnings[0].startswith("-token is ignored")
 
 
 def test_every_path_of_every_command_expands_the_tilde():
