@@ -1,33 +1,51 @@
-"""What Java's ``CertPathValidator`` rejects, although Go and OpenSSL accept it.
+"""What Java rejects, although Go and OpenSSL accept it. The rules are those of RFC 5280 6.1, as OpenJDK 17 applies them.
 
-java-spiffe gives it the whole chain as one path. So the certificates beyond the nearest root count, too. Java reads the
-constraints of a root only in its cross-signed certificate.
+Java validates a chain in two ways. The trust manager of TLS ends the path at the nearest root. java-spiffe takes the whole
+chain as one path, so the certificates beyond that root count, too. Of a root, Java uses only name and key: it reads the
+constraints and policies of a root only in its cross-signed certificate.
 
 Step 3 of a rotation: prepare the new root.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
-from ipaddress import ip_address
+from functools import partial
 from itertools import pairwise
 
 from cryptography import x509
-from cryptography.x509.oid import ExtensionOID, NameOID
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtensionOID
 
-from caserver.pki.certificates import extension, load_certificate, with_name
-from caserver.pki.chain import leads_to, named, time_fault, unknown_critical_extensions
-from caserver.pki.name_constraints import permits_name, shown, subtrees
+from caserver.common.text.quoting import printable
+from caserver.pki.certificates import cross_sign, extension, key_id, load_certificate, with_name
+from caserver.pki.chain import leads_to, named, same_authority, time_fault, unknown_critical_extensions
+from caserver.pki.java_names import (
+    HOST,
+    Limits,
+    Undecided,
+    brief,
+    host_in,
+    host_in_subject,
+    is_self_issued,
+    limits_of,
+    names_of,
+    reading_problems,
+)
+from caserver.pki.java_policies import policy_problems
+from caserver.pki.name_constraints import permits_name
 from caserver.pki.paths import limit_problems, policy_problem
 
 _POLICIES = {
-    each.dotted_string
-    for each in (ExtensionOID.CERTIFICATE_POLICIES, ExtensionOID.POLICY_CONSTRAINTS, ExtensionOID.INHIBIT_ANY_POLICY)
+    ExtensionOID.CERTIFICATE_POLICIES.dotted_string,
+    ExtensionOID.POLICY_CONSTRAINTS.dotted_string,
+    ExtensionOID.POLICY_MAPPINGS.dotted_string,
+    ExtensionOID.INHIBIT_ANY_POLICY.dotted_string,
 }
-_LABEL = r"[A-Za-z0-9][A-Za-z0-9-]*"
-_HOST = re.compile(rf"{_LABEL}(\.{_LABEL})*")
+_CURVES = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
+
+_Path = Sequence[x509.Certificate]  # CA certificates, the issuer of the leaf first
 
 
 def order_fault(chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], at: datetime) -> str | None:
@@ -43,44 +61,119 @@ def order_fault(chain: Sequence[x509.Certificate], roots: Sequence[x509.Certific
 
 
 def java_fault(
-    path: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], names: Iterable[x509.GeneralName]
+    path: _Path,
+    roots: Sequence[x509.Certificate],
+    names: Iterable[x509.GeneralName],
+    leaf: x509.Certificate | None = None,
 ) -> str | None:
-    """Return why Java rejects the CA certificates that follow a leaf with these names."""
-    if fault := next(reading_faults((*roots, *path)), None):
-        return fault
-    below, lower = 0, list(names)
-    for each in path:
-        problems = (_extension_problem(each), policy_problem(each, below), *limit_problems(each, below, lower))
-        if problem := next(filter(None, problems), None):
-            return f"{named(each)} {problem}"
-        if each.subject != each.issuer:
-            own = (x509.DirectoryName(each.subject), *(extension(each, x509.SubjectAlternativeName) or ()))
-            below, lower = below + 1, [*lower, *own]
-    return common_name_fault(path)
+    """Return why Java rejects the CA certificates that follow a leaf with these names.
+
+    If the path is empty, only ``leaf`` tells which root has signed.
+    """
+    anchors = [root for root in roots if leaf is not None and not path and leads_to(leaf, root)]
+    return next(iter((*_own_faults(path, roots, [*names]), *_key_faults(anchors), *_common_faults(path))), None)
 
 
-def reading_faults(authorities: Iterable[x509.Certificate]) -> Iterator[str]:
-    """Name each constraint for which Java cannot load a certificate. It ignores an extension that is not critical."""
-    for authority in authorities:
-        critical = (each.value for each in authority.extensions if each.critical)
-        for name in subtrees(next((each for each in critical if isinstance(each, x509.NameConstraints)), None)):
-            if isinstance(name, x509.UniformResourceIdentifier) and not _HOST.fullmatch(name.value.removeprefix(".")):
-                yield f"{named(authority)} has the Name Constraint {shown(name)}, but Java reads only a bare host name"
+def planned_warnings(
+    chain: Sequence[str],
+    root: str,
+    *,
+    links: Sequence[str] = (),
+    signer: str = "",
+    listed: Sequence[str] = (),
+    names: Sequence[x509.GeneralName] = (),
+) -> list[str]:
+    """Return all warnings for leaves with these names that will carry ``chain`` and ``links``, in the words of the proof.
+
+    A blank link stands for the copy of ``root`` that ``signer`` will cross-sign. ``listed`` are the other roots of the bundle.
+    """
+    above = [*filter(None, links), *listed]
+    path = [load_certificate(each or _planned_copy(root, signer, above)) for each in (*chain, *links)]
+    roots = [*map(load_certificate, (*listed, root))]
+    faults = (*_own_faults(path, roots, names), *_key_faults(roots[-1:]), *_common_faults(path, first=len(chain)))
+    return [*map(java_warning, dict.fromkeys(faults))]
 
 
-def common_name_fault(path: Sequence[x509.Certificate]) -> str | None:
-    """Java applies constraints to a common name that could be a host, unless its certificate has such a name."""
-    for place, each in enumerate(path):
-        host = _host_in_subject(each) if each.subject != each.issuer else None
-        for above in path[place + 1 :]:
-            limits = extension(above, x509.NameConstraints)
-            if host is not None and limits is not None and not permits_name(limits, host):
-                owner = above.subject.rfc4514_string()
-                return (
-                    f"the Name Constraints of {owner} exclude the common name {host.value}, which Java takes for a "
-                    "host name"
-                )
-    return None
+def _planned_copy(root: str, signer: str, above: Sequence[str]) -> str:
+    """Return a cross-signed copy of a root with a worthless signature."""
+    issuer, key = load_certificate(signer), ec.derive_private_key(1, ec.SECP256R1())
+    sign = partial(cross_sign, issuer_pem=signer, issuer_key=key, serial=1)
+    return sign(
+        for_cross_signing(root, above), not_before=issuer.not_valid_before_utc, not_after=issuer.not_valid_after_utc
+    )
+
+
+def _own_faults(path: _Path, roots: Sequence[x509.Certificate], names: Sequence[x509.GeneralName]) -> Iterator[str]:
+    """Apply the rules that only Java has, to the path of the trust manager and to the whole one."""
+    yield from (f"{_named(each)} {problem}" for each in (*roots, *path) for problem in reading_problems(each))
+    yield from _key_faults(path)
+    trusted = (place for place, each in enumerate(path) if any(same_authority(each, root) for root in roots))
+    for part in (path[:end] for end in dict.fromkeys((next(trusted, len(path)), len(path))) if end):
+        yield from _anchor_faults(part[-1], roots)
+        yield from (f"{_named(each)} {problem}" for each, problem in policy_problems(part))
+        try:
+            yield from _name_faults(part, names)
+        except Undecided as exc:
+            yield f"Java fails on the Name Constraints of this chain, because it cannot {exc}"
+
+
+def _common_faults(path: _Path, first: int = 0) -> Iterator[str]:
+    """Apply the rules that Go and OpenSSL have, too, but only up to the nearest root. ``first`` is the place to begin at."""
+    below = sum(not is_self_issued(each) for each in path[:first])
+    for each in path[first:]:
+        if unknown := sorted(set(unknown_critical_extensions(each)) - _POLICIES):
+            yield f"{_named(each)} has critical extensions that Java does not know ({', '.join(unknown)})"
+        problems = (policy_problem(each, below), *limit_problems(each, below, ()))
+        yield from (f"{_named(each)} {problem}" for problem in problems if problem)
+        below += not is_self_issued(each)
+
+
+def _key_faults(authorities: Iterable[x509.Certificate]) -> Iterator[str]:
+    for each in authorities:
+        key = each.public_key()
+        if isinstance(key, ec.EllipticCurvePublicKey) and not isinstance(key.curve, _CURVES):
+            yield f"{_named(each)} has a key on the curve {key.curve.name}, but Java has only P-256, P-384 and P-521"
+
+
+def _anchor_faults(top: x509.Certificate, roots: Sequence[x509.Certificate]) -> Iterator[str]:
+    """Java looks for the root by all that the Authority Key Identifier says, apart from the name in it."""
+    wanted = extension(top, x509.AuthorityKeyIdentifier) or x509.AuthorityKeyIdentifier(None, None, None)
+    found = [root for root in roots if root.subject == top.issuer]
+    found = [root for root in found if wanted.key_identifier in (None, key_id(root) or wanted.key_identifier)]
+    if found and all(any(_key_faults([root])) for root in found):
+        yield from _key_faults(found)
+    serial = wanted.authority_cert_serial_number
+    if found and all(root.version is x509.Version.v3 and serial not in (None, root.serial_number) for root in found):
+        yield f"{_named(top)} names another serial number than that of its root; use authorityKeyIdentifier=keyid"
+
+
+def _name_faults(path: _Path, names: Sequence[x509.GeneralName]) -> Iterator[str]:
+    """Go down the path with the constraints of the CAs above; Undecided."""
+    limits, owners = Limits(), list[tuple[str, Limits]]()
+    for each in reversed(path):
+        if not is_self_issued(each):
+            yield from (_exclusion(owners, name, brief(name)) for name in names_of(each) if not limits.permits(name))
+            if (host := host_in_subject(each)) and not limits.permits(host):
+                yield _exclusion(owners, host, f"the common name {host.value}, which Java takes for a host name")
+        if own := limits_of(each):
+            limits = limits.combined(own) if owners else own
+            owners.append((printable(each.subject.rfc4514_string()), own))
+    yield from (_exclusion(owners, name, brief(name)) for name in names if not limits.permits(name))
+
+
+def _exclusion(owners: Sequence[tuple[str, Limits]], name: x509.GeneralName, text: str) -> str:
+    if owner := next((owner for owner, limits in owners if not limits.permits(name)), None):
+        return f"the Name Constraints of {owner} exclude {text}"
+    return (
+        f"Java combines the Name Constraints of {' and '.join(owner for owner, _ in owners)} wrongly, and then excludes "
+        f"{text}; give permitted names to only one of these CAs, or the same list to each"
+    )
+
+
+def _named(authority: x509.Certificate) -> str:
+    """Name a CA without its serial number, which the plan does not know for a cross-signed copy."""
+    subject = authority.subject.rfc4514_string()
+    return f"certificate {printable(subject)}" if subject else "a CA certificate"
 
 
 def for_cross_signing(root_pem: str, above: Iterable[str]) -> str:
@@ -91,19 +184,19 @@ def for_cross_signing(root_pem: str, above: Iterable[str]) -> str:
     """
     root = load_certificate(root_pem)
     found = (extension(load_certificate(each), x509.NameConstraints) for each in (*above, root_pem))
-    limits, host = [each for each in found if each is not None], _host_in_subject(root)
+    limits, host = [each for each in found if each is not None], host_in_subject(root)
     if not isinstance(host, x509.DNSName) or all(permits_name(each, host) for each in limits):
         return root_pem
     domains = [name.value for each in limits for name in each.permitted_subtrees or () if type(name) is x509.DNSName]
     for text in (f"cross-signed-root.{each.removeprefix('.')}" for each in (*domains, "invalid")):
-        if _HOST.fullmatch(text) and all(permits_name(each, x509.DNSName(text)) for each in limits):
+        if HOST.fullmatch(text) and all(permits_name(each, x509.DNSName(text)) for each in limits):
             return with_name(root_pem, x509.DNSName(text))
     return root_pem
 
 
 def csr_warnings(pem: str) -> tuple[str, ...]:
     """Return what to change in the CSR of an intermediate before somebody signs it."""
-    if (host := _host_in(x509.load_pem_x509_csr(pem.encode()).subject)) is None:
+    if (host := host_in(x509.load_pem_x509_csr(pem.encode()).subject)) is None:
         return ()
     warning = (
         f"Java takes the common name {host.value} for a host name, and rejects leaves if the Name Constraints of a "
@@ -122,23 +215,14 @@ def _has_other_encoding(certificate: x509.Certificate, issuer: x509.Certificate)
     return certificate.issuer.public_bytes() != issuer.subject.public_bytes()
 
 
-def _host_in_subject(certificate: x509.Certificate) -> x509.GeneralName | None:
-    host, names = _host_in(certificate.subject), extension(certificate, x509.SubjectAlternativeName) or ()
-    return None if any(type(each) is type(host) for each in names) else host
+def reading_faults(authorities: Iterable[x509.Certificate]) -> Iterator[str]:
+    """Name each reason why Java cannot load a certificate."""
+    return (f"{_named(each)} {problem}" for each in authorities for problem in reading_problems(each))
 
 
-def _host_in(subject: x509.Name) -> x509.GeneralName | None:
-    common = subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    text = str(common[-1].value) if common else ""
+def common_name_fault(path: _Path) -> str | None:
+    """Return the first name of a CA that Java does not permit."""
     try:
-        return x509.IPAddress(ip_address(text))
-    except ValueError:
-        return x509.DNSName(text) if _HOST.fullmatch(text) else None
-
-
-def _extension_problem(authority: x509.Certificate) -> str | None:
-    if unknown := sorted(set(unknown_critical_extensions(authority)) - _POLICIES):
-        return f"has critical extensions that Java does not know ({', '.join(unknown)})"
-    if any(each.value == "" for each in subtrees(extension(authority, x509.NameConstraints))):
-        return "has an empty Name Constraint, on which Java can fail"
-    return None
+        return next(_name_faults(path, ()), None)
+    except Undecided:
+        return None

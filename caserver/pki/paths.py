@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtensionOID
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
 from caserver.pki.keys import STRONG_HASHES
-from caserver.pki.name_constraints import exclusions, form_problems, is_readable, subject_names
+from caserver.pki.name_constraints import exclusions, form_problems, is_readable, shown, subject_names, subtrees
 from caserver.pki.spiffe import signing_uri
 
 _CANDIDATES_MAX = 100  # Go gives up after so many signature checks
@@ -74,12 +74,15 @@ def _refusal(
 def path_faults(path: _Path, names: Sequence[x509.GeneralName], further: int = 0) -> Iterator[str]:
     """Name every reason why a leaf with these names does not verify, with ``further`` CAs between it and the path."""
     for below, (authority, issuer) in enumerate(zip(path, (*path[1:], None), strict=True), further):
+        undecided = _undecided_problem(authority, names)
         names = [*names, *_names(authority)]  # Go 1.19 applies constraints to the names of the CA itself
         problems = (
             *_encoding_problems(authority),
             *limit_problems(authority, below, names),
             _purpose_problem(authority),
             *(() if issuer is None else (policy_problem(authority, below), _signature_problem(authority, issuer))),
+            None if issuer is None else _issuer_problem(authority, issuer),
+            undecided,
         )
         yield from (f"{named(authority)} {each}" for each in problems if each)
         names += subject_names(authority.subject) if authority.subject != authority.issuer else []
@@ -94,6 +97,45 @@ def _encoding_problems(authority: x509.Certificate) -> Iterator[str]:
     for each in authority.extensions:
         if isinstance(each.value, x509.NameConstraints):
             yield from form_problems(each.value, critical=each.critical)
+
+
+def go_warnings(authority: x509.Certificate) -> Iterator[str]:
+    """Name what Go rejects in a CA certificate that is still accepted, because running clusters may have it."""
+    for each in authority.extensions:
+        is_strict = each.critical and isinstance(each.value, x509.SubjectAlternativeName)
+        if is_strict and all(
+            isinstance(name, x509.OtherName | x509.RegisteredID | x509.DirectoryName) for name in each.value
+        ):
+            yield (
+                f"Go services reject new leaves: {named(authority)} has a critical Subject Alternative Name without a DNS "
+                "name, URI, IP address or mail address; have it signed with subjectAltName not critical"
+            )
+
+
+def _issuer_problem(authority: x509.Certificate, issuer: x509.Certificate) -> str | None:
+    """OpenSSL takes only the certificate that the Authority Key Identifier names, also by its serial number."""
+    wanted = extension(authority, x509.AuthorityKeyIdentifier)
+    if wanted is None or wanted.authority_cert_serial_number in (None, issuer.serial_number):
+        return None
+    return (
+        f"names the serial number {wanted.authority_cert_serial_number:x} for its issuer, so OpenSSL does not accept "
+        f"{named(issuer)} in that place; give the issuer's certificate with that number"
+    )
+
+
+def _undecided_problem(authority: x509.Certificate, lower: Sequence[x509.GeneralName]) -> str | None:
+    """OpenSSL rejects a name below a constraint of its type if it cannot compare such names."""
+    limited = {_opaque_type(each) for each in subtrees(extension(authority, x509.NameConstraints))} - {None}
+    name = next((each for each in lower if _opaque_type(each) in limited), None)
+    if name is None:
+        return None
+    return f"has a Name Constraint for names such as {shown(name)} of a lower CA, which OpenSSL cannot check"
+
+
+def _opaque_type(name: x509.GeneralName) -> object:
+    if isinstance(name, x509.OtherName):
+        return name.type_id
+    return x509.RegisteredID if isinstance(name, x509.RegisteredID) else None
 
 
 def oid_problems(authority: x509.Certificate) -> Iterator[str]:

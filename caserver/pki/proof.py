@@ -58,7 +58,7 @@ def java_refusal(chain_pem: str, bundle: Iterable[str], at: datetime) -> str | N
     """Return why Java rejects a whole chain that passes the proof."""
     chain, roots = read_all(chain_pem), [*map(load_certificate, bundle)]
     names = extension(chain[0], x509.SubjectAlternativeName) or ()
-    return order_fault(chain, roots, at) or java_fault(chain[1:], roots, names)
+    return order_fault(chain, roots, at) or java_fault(chain[1:], roots, names, chain[0])
 
 
 def _failure(cell: Cell, at: datetime) -> str | None:

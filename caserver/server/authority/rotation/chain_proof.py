@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from functools import partial
 
+from cryptography import x509
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -20,12 +21,14 @@ from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
 from caserver.pki.dns_names import dns_names
-from caserver.pki.java_paths import java_warning
+from caserver.pki.java_paths import java_warning, planned_warnings
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
 from caserver.pki.proof import Cell, Credentials, java_refusal, prove
 from caserver.pki.serials import serial_from
 from caserver.server.authority.ca_keys import Issuer
+from caserver.server.authority.rotation.bridge import Bridge
+from caserver.server.authority.rotation.root_change import new_links
 from caserver.server.providers.ports import Provider, SigningOrder
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lifecycle import linked_roots
@@ -34,6 +37,7 @@ from caserver.server.state.views.links import NewChains, in_one_path, oldest_fir
 
 PROBE_TTL = 300  # seconds
 BACKDATED = 60  # seconds, like any leaf
+_PROBE = "probe"
 
 
 class NewIssuer(Struct, frozen=True):
@@ -162,7 +166,7 @@ class ChainProof:
     ) -> _Probe:
         issuer, seconds = describe(signer.issuer), int(now.timestamp())
         key = self._entropy.private_key("ec", 256)
-        uri = f"spiffe://{state.trust_domain}/caserver/probe"
+        uri = _probe_uri(state)
         order = SigningOrder(
             serial=serial_from(self._entropy.bytes(16)) if signer.custody.signs_here else 0,
             spiffe_uri=uri,
@@ -170,12 +174,25 @@ class ChainProof:
             csr_pem=make_csr(key, uri),
             not_before=max(seconds - BACKDATED, issuer.not_before),
             not_after=min(seconds + PROBE_TTL, issuer.not_after),
-            dns_names=dns_names("probe", domains),
+            dns_names=dns_names(_PROBE, domains),
         )
         (signed,) = await provider.sign_leaves([order])
         if isinstance(signed, CaserverError):
             raise signed
         return _Probe(signed.pem, pkcs8_pem(key))
+
+
+def java_warnings(state: CAState, new: Lineage, way: Bridge, domains: tuple[str, ...], now: int) -> list[str]:
+    """Foresee the warning of the proof for a plan, which signs nothing. A root that does not exist yet is left to the proof."""
+    if not new.root:
+        return []
+    names = [x509.UniformResourceIdentifier(_probe_uri(state)), *map(x509.DNSName, dns_names(_PROBE, domains))]
+    links, listed = new_links(state, new.root, way, now), [root.pem for root in state.roots]
+    return planned_warnings(new.chain, new.root, links=links, signer=way.signer or "", listed=listed, names=names)
+
+
+def _probe_uri(state: CAState) -> str:
+    return f"spiffe://{state.trust_domain}/caserver/{_PROBE}"
 
 
 def _is_refused(root: CARoot, trust_domain: str) -> bool:
