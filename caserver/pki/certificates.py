@@ -24,7 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 from msgspec import Struct
 
 from caserver.common.environment import PrivateKey
-from caserver.common.text.forms import certificates
+from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.former import keep_names
@@ -152,12 +152,20 @@ def read_all(pem: str) -> list[x509.Certificate]:
         raise ValueError(str(exc)) from exc
 
 
+def certificates_fault(text: str) -> str | None:
+    """Return why a text in any form has no certificates, or a damaged one, and what helps."""
+    try:
+        read_all("".join(certificates(text)))
+    except WrongForm as exc:
+        return str(exc)
+    except ValueError:
+        return "a certificate is damaged; get it again"
+    return None
+
+
 def holds_certificates(text: str) -> bool:
     """Return whether a text has certificates, and all of them are readable."""
-    try:
-        return bool(read_all("".join(certificates(text))))
-    except ValueError:
-        return False
+    return certificates_fault(text) is None
 
 
 def to_pem(certificate: x509.Certificate) -> str:

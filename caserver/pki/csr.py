@@ -18,7 +18,7 @@ from cryptography.x509.oid import SignatureAlgorithmOID
 from msgspec import Struct
 
 from caserver.common.environment import PrivateKey
-from caserver.common.text import pem
+from caserver.common.text import forms, pem
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
 from caserver.pki.der import ELEMENTS_MAX, elements
@@ -112,7 +112,7 @@ def _parse(text: str) -> x509.CertificateSigningRequest:
         raise InvalidCSR(f"the CSR has {len(text)} characters; the limit is {MAX_CSR_CHARS}")
     try:
         if not _CLEAN.fullmatch(text):
-            text = pem.only(text, pem.REQUEST_LABELS, "CERTIFICATE REQUEST").pem
+            text = pem.only(forms.unwrapped(text), pem.REQUEST_LABELS, "CERTIFICATE REQUEST").pem
     except ValueError as exc:
         is_other = pem.has_certificate(text)  # Consul's text for the usual mistake
         problem = "first PEM-block should be CERTIFICATE REQUEST type" if is_other else exc

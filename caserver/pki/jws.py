@@ -11,7 +11,7 @@ import binascii
 import re
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
@@ -67,6 +67,12 @@ def key_of_pem(text: str) -> VerifyingKey:
     return _verifying(key)
 
 
+def keys_of_pem(text: str) -> tuple[VerifyingKey, ...]:
+    """Like ``key_of_pem``, but return every public key of a file such as Kubernetes' `sa.pub`. Of a chain, only the first counts."""
+    keys = [each.pem for each in pem.blocks(text) if each.label.endswith("PUBLIC KEY")]
+    return tuple(map(key_of_pem, keys if keys[1:] and not pem.has_certificate(text) else [text]))
+
+
 @lru_cache(maxsize=512)
 def key_of_der(der: bytes, named: str = "") -> VerifyingKey:
     """Return the key of a SubjectPublicKeyInfo; ValueError says why it is refused."""
@@ -105,21 +111,32 @@ def _encoded(data: bytes) -> bytes:
 
 def keys_of_set(document: object) -> tuple[VerifyingKey, ...]:
     """Return the usable keys of a decoded JWK set; ValueError if there are none. Keys for encryption are left out."""
+    if isinstance(document, dict) and "jwks_uri" in document and "keys" not in document:
+        raise ValueError('is not a JWK set, but the discovery document of an issuer; use the URL in its "jwks_uri"')
     keys = document.get("keys") if isinstance(document, dict) else None
     if not isinstance(keys, list):
         raise ValueError('is not a JWK set: {"keys": [...]}')  # noqa: TRY004 - the type of a foreign document
     if any(isinstance(each, dict) and each.keys() & {"d", "k"} for each in keys):
         raise ValueError("has a secret key; only public keys belong there")
-    found = tuple(key for each in keys if (key := _key_of_set(each)) is not None)
+    found = tuple(key for each in _for_signatures(keys) if (key := _key_of_set(each)) is not None)
     if not found:
         raise ValueError("has no usable key: RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519, for signatures")
     return found
+
+
+def _for_signatures(keys: list[Any]) -> list[Any]:
+    """Give the JWT keys of a SPIFFE bundle the ordinary use. Beside ordinary keys they are for others, and stay as they are."""
+    entries = [each for each in keys if isinstance(each, dict)]
+    if any(each.get("use", "sig") == "sig" for each in entries):
+        return keys
+    return [{**each, "use": "sig"} if each.get("use") == "jwt-svid" else each for each in entries]
 
 
 def public_set(document: Mapping[str, object]) -> dict[str, object]:
     """Return a JWK set with only the members that are known to be public."""
     keys = document.get("keys")
     found = [each for each in keys if isinstance(each, dict)] if isinstance(keys, list) else []
+    found = _for_signatures(found)
     return {"keys": [{name: value for name, value in each.items() if name in _PUBLIC} for each in found]}
 
 

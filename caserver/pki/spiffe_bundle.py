@@ -270,7 +270,10 @@ def _fitting(
     for key in sorted(latest, key=lambda each: each not in before):
         size = len(key.id) + len(key.der)
         if size > room:
-            faults.append(f"has {len(latest)} JWT keys, of which not all fit: the limit is {BUNDLE_MAX >> 10} KiB")
+            limit = (
+                f"the limit is {BUNDLE_MAX >> 10} KiB. Its owner must remove old keys before it is too large to fetch"
+            )
+            faults.append(f"has {len(latest)} JWT keys, of which not all fit: {limit}")
         elif fault := "has two JWT keys with the same ID" if counts[key.id] > 1 else _key_fault(key):
             faults.append(fault)
         else:

@@ -347,7 +347,7 @@ COMMANDS = (
     Command(
         words="connect ca update",
         usage="[options] <key>=<value>...",
-        arguments=Kind.TEXT,
+        arguments=Kind.CONTENT,
         description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
         "default. A dot reaches into a table: AuthMethod.Params.secret_id=@FILE. Provider=NAME moves the CA to that "
         "provider, and keeps the settings that all providers share. The change is refused if somebody else changes the "

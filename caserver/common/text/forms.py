@@ -102,9 +102,8 @@ def binary_as_pem(raw: bytes) -> str | None:
     for kind, remedy in [_PKCS12] if label == "PKCS12" else (each for at, each in _CONTAINERS if raw.startswith(at)):
         raise WrongForm(f"it is {kind}", remedy)
     if label is None and raw.startswith((b"\x30\x81", b"\x30\x82")):
-        remedy = (
-            "convert it to PEM with the program that wrote it, or copy it again: it is no whole certificate, key or CSR"
-        )
+        command = "openssl x509 -inform DER -in FILE (pkey for a key, req for a CSR)"
+        remedy = f"convert it with: {command}. If that fails, it is damaged"
         raise WrongForm("it is binary, such as DER or PKCS#12, not PEM", remedy)
     if label is None:
         return None
@@ -196,16 +195,22 @@ def _sections(domain: str, text: str) -> list[Section]:
     return [_of_document(domain, each) for each in (listed if isinstance(listed, list) else [document])]
 
 
-def document_in(text: str) -> tuple[dict[str, Any], str]:
+def document_in(text: str, *, max_values: int = _VALUES_MAX) -> tuple[dict[str, Any], str]:
     """Return the JSON object in a text, and the lines around it, such as a notice of kubectl; WrongForm."""
     if (start := _OBJECT.search(text)) is None:
-        raise refusal(text, "JSON")
+        found = refusal(text, "JSON")
+        raise WrongForm("it is no JSON object") if found.cause == pem.NO_PEM else found
     try:
         _, end = json.JSONDecoder(parse_int=str).raw_decode(text, start.end())
-        document = untrusted_json.decode(text[start.end() : end], max_values=_VALUES_MAX)
+        document = untrusted_json.decode(text[start.end() : end], max_values=max_values)
     except (ValueError, RecursionError) as exc:
-        where = f" in line {exc.lineno}" if isinstance(exc, json.JSONDecodeError) else ""
-        raise WrongForm(f"it is JSON that is damaged or cut off{where}", "get it again") from None
+        is_damaged = isinstance(exc, json.JSONDecodeError)
+        why = (
+            f"is damaged or cut off in line {getattr(exc, 'lineno', 0)}"
+            if is_damaged
+            else "is too large, or repeats a key"
+        )
+        raise WrongForm(f"it is JSON that {why}", "get it again") from None
     if _OBJECT.search(text[end:]) or not isinstance(document, dict):
         raise WrongForm("it has several JSON documents", "give only one of them")
     return document, text[: start.end()] + text[end:]

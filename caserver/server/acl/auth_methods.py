@@ -7,16 +7,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from urllib.parse import urlsplit
 
 import msgspec
 
-from caserver.common.text.pem import without_keys
+from caserver.common.text import forms
+from caserver.common.text.pem import NO_PEM, has_certificate, without_keys
 from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidRequest
-from caserver.pki.certificates import holds_certificates
-from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, key_of_pem, keys_of_set, public_set
+from caserver.pki.certificates import certificates_fault
+from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, keys_of_pem, keys_of_set, public_set
 from caserver.server.acl.selector import Values
 from caserver.server.config.addresses import is_loopback
 from caserver.server.state.stored.login import JWTConfig
@@ -32,7 +34,7 @@ ONLY_JWT = (
     "cluster; see `caserver help logins`."
 )
 
-_key_of_pem = lru_cache(256)(key_of_pem)  # reading a key takes as long as verifying a signature
+_keys_of_pem = lru_cache(256)(keys_of_pem)  # reading a key takes as long as verifying a signature
 
 
 @lru_cache(256)
@@ -63,14 +65,25 @@ def _claim_faults(config: JWTConfig) -> Iterator[str]:
 
 
 def public_part(config: JWTConfig) -> JWTConfig:
-    """Return a configuration without the private keys that shared a file with its certificates or public keys."""
-    keys = tuple(map(without_keys, config.jwt_validation_pub_keys))
+    """Return a configuration without the private keys that shared a file with its certificates or public keys.
+
+    Other forms become plain PEM, which every release reads.
+    """
+    keys = tuple(map(_public_pem, config.jwt_validation_pub_keys))
     return msgspec.structs.replace(
         config,
         jwks=public_set(config.jwks) if config.jwks else config.jwks,
-        jwks_ca_cert=without_keys(config.jwks_ca_cert),
+        jwks_ca_cert=_public_pem(config.jwks_ca_cert, reads_bundles=True),
         jwt_validation_pub_keys=keys,
     )
+
+
+def _public_pem(text: str, *, reads_bundles: bool = False) -> str:
+    with suppress(ValueError):  # ``check_config`` reports it
+        text = forms.unwrapped(text)
+        if reads_bundles or not any(each.document for each in forms.sections(text)):  # a root signs no JWTs
+            text = forms.as_pem(text)
+    return without_keys(text)
 
 
 def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
@@ -80,13 +93,23 @@ def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
             return _keys_of_set(msgspec.json.encode(config.jwks))
     except ValueError as exc:
         raise InvalidRequest(f"{_INVALID}JWKS {exc}") from exc
-    found = []
+    found: list[VerifyingKey] = []
     for number, pem in enumerate(config.jwt_validation_pub_keys):
         try:
-            found.append(_key_of_pem(pem))
+            found += _keys_of_pem(pem)
         except ValueError as exc:
-            raise InvalidRequest(f"{_INVALID}error parsing public key JWTValidationPubKeys[{number}]: {exc}") from exc
-    return tuple(found)
+            problem = f"error parsing public key JWTValidationPubKeys[{number}]: {exc}{_form_hint(pem)}"
+            raise InvalidRequest(f"{_INVALID}{problem}") from exc
+    return tuple(found[:KEYS_MAX])  # as in ``_source_faults``
+
+
+def _form_hint(text: str) -> str:
+    if text.lstrip().startswith("{"):
+        return "\nIt is JSON; give a key set in JWKS."
+    if not text.strip():
+        return "\nIt is empty, or has only a private key; `openssl pkey -pubout` prints the public key."
+    found = forms.refusal(text, "public key")
+    return "" if found.cause == NO_PEM or "PUBLIC KEY" in text or has_certificate(text) else f"\n{found}"
 
 
 def _source_faults(config: JWTConfig) -> Iterator[str]:
@@ -95,12 +118,17 @@ def _source_faults(config: JWTConfig) -> Iterator[str]:
             "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set for type "
             '"jwt"\nInstead of OIDCDiscoveryURL, caserver takes JWKS: the key set itself.'
         )
-    if len(config.jwt_validation_pub_keys) > KEYS_MAX:
+    if sum(max(1, each.count("PUBLIC KEY-----") // 2) for each in config.jwt_validation_pub_keys) > KEYS_MAX:
         yield f"JWTValidationPubKeys has more than {KEYS_MAX} keys; use JWKS"
     if config.jwks_url and not is_safe_url(config.jwks_url):
         yield "error checking JWKSURL: use an https URL without a user; http is accepted only for this machine"
-    if config.jwks_ca_cert and not holds_certificates(config.jwks_ca_cert):
-        yield "error checking JWKSCACert: could not parse CA PEM value successfully"
+    if config.jwks_ca_cert and (fault := certificates_fault(config.jwks_ca_cert)):
+        fault = (
+            fault
+            if config.jwks_ca_cert.strip()
+            else "it is empty, or has only a private key; give the certificate of the CA"
+        )
+        yield f"error checking JWKSCACert: could not parse CA PEM value successfully\nJWKSCACert: {fault}"
 
 
 def is_safe_url(url: str) -> bool:

@@ -214,7 +214,7 @@ def pem(td: str) -> Mapping[str, object]:
     return {
         "two-certificates": valid + der.armoured(b"\x30\0", "CERTIFICATE"),
         "key-for-certificate": key_pem("ec-256"),
-        "label": valid.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
+        "label": valid.replace("CERTIFICATE", "X509 CRL"),
         "other-end": valid.replace("END CERTIFICATE", "END X509 CRL"),
         "no-end": valid.replace("-----END CERTIFICATE-----", ""),
         "nul": valid[:100] + "\0" + valid[100:],

@@ -93,3 +93,17 @@ async def test_the_last_keys_stay_in_use_while_the_server_fails(rig: Rig) -> Non
         rig.server.serve("a")
         await rig.clock.advance(REFRESH)
     assert [each["log_level"] for each in logs] == ["warning", "info"]
+
+
+async def test_a_key_set_is_read_in_any_encoding_and_another_answer_is_named(rig):
+    answers = {
+        "web page": b"<html>Sign in</html>",
+        '"jwks_uri"': b'{"jwks_uri": "https://issuer.test/keys"}',
+        "JWTValidationPubKeys": b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n",
+        "": json.dumps({"keys": [jwts.jwk("ec-256", "b")]}).encode("utf-16"),
+    }
+    for reason, rig.server.answer in answers.items():
+        await rig.clock.advance(REFRESH)
+
+        assert reason in rig.sets.fault(CONFIG)
+        assert [key.id for key in rig.sets.keys(CONFIG)] == ["a" if reason else "b"]

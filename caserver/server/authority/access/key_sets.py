@@ -14,7 +14,7 @@ from immutables import Map
 from msgspec import Struct
 
 from caserver.common.environment import Clock, first, shielded, wait_at_most
-from caserver.common.text import untrusted_json
+from caserver.common.text import forms, pem, untrusted_json
 from caserver.pki.jws import VerifyingKey, keys_of_set
 from caserver.server.authority.download import fetch
 from caserver.server.raft.ports import Leadership
@@ -102,7 +102,7 @@ class KeySets:
     async def _refresh(self, source: Source, known: _Known) -> None:
         try:
             body = await self._fetch(*source, direct=self._log.state.level < LOGINS_LEVEL)
-            known.keys, fault = keys_of_set(untrusted_json.decode(body.decode())), ""
+            known.keys, fault = _keys_in(body), ""
         except (OSError, ValueError) as exc:
             fault = str(exc) or type(exc).__name__
         finally:
@@ -112,6 +112,18 @@ class KeySets:
         elif known.fault and not fault:
             _log.info("keys of an auth method are fetched again", url=source[0], known=len(known.keys))
         known.fault = fault
+
+
+def _keys_in(body: bytes) -> tuple[VerifyingKey, ...]:
+    """Return the keys in an answer; ValueError says what else it is."""
+    try:
+        text = forms.unwrapped(forms.text_of(body))
+        if pem.blocks(text) and '"keys"' not in text:
+            raise ValueError("is not a JWK set, but has PEM; give public keys and certificates in JWTValidationPubKeys")
+        document, _ = forms.document_in(text, max_values=untrusted_json.MAX_VALUES)
+    except forms.WrongForm as exc:
+        raise ValueError(f"is not a JWK set: {exc.cause}; check JWKSURL") from None
+    return keys_of_set(document)
 
 
 def _source(config: JWTConfig) -> Source:

@@ -16,7 +16,7 @@ from caserver.common.text import forms, pem
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.pki import tls
-from caserver.pki.certificates import holds_certificates
+from caserver.pki.certificates import certificates_fault
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import domain_of
 from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_bundle, require_keys, section_of
@@ -76,8 +76,8 @@ def normalized(endpoint: Endpoint) -> Endpoint:
 def _authorities(text: str, domain: str | None) -> str:
     """Return the CAs of an endpoint. With https_spiffe, they are roots of the trust domain in its ID, and of no other."""
     found = forms.certificates_of([section_of(text, domain)[0]]) if domain else forms.certificates(text)
-    if not holds_certificates("".join(found)):
-        raise ValueError("a certificate is damaged; get it again")
+    if fault := certificates_fault("".join(found)):
+        raise ValueError(fault)
     if domain and (foreign := own_roots([*map(ssl.PEM_cert_to_DER_cert, found)], Owner(domain))[1]):
         raise ValueError(f"it {foreign[0]}")
     return "".join(found)
