@@ -25,9 +25,8 @@ from caserver.pki.certificates import (
     unreadable_part,
 )
 from caserver.pki.chain import leads_to, named, path_between
-from caserver.pki.java_paths import java_warning, reading_faults
 from caserver.pki.name_constraints import directory_names, permits_name, readable_limits, shown
-from caserver.pki.paths import has_strong_hash, path_faults
+from caserver.pki.paths import go_warnings, has_strong_hash, path_faults
 from caserver.pki.spiffe import signing_uri
 
 CERTIFICATES_MAX = 20
@@ -149,7 +148,7 @@ def strict_warnings(intermediates: Sequence[str], root: str) -> Iterator[str]:
             yield fault
         if limits := directory_names(extension(each, x509.NameConstraints)):
             yield f"{named(each)} has the Name Constraint {shown(limits[0])}, so programs with rustls may reject the leaves"
-    yield from map(java_warning, reading_faults((anchor, *path)))
+        yield from go_warnings(each)
 
 
 def _strict_lacks(authority: x509.Certificate, *, is_anchor: bool) -> list[str]:

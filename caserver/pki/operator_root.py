@@ -43,7 +43,7 @@ from caserver.pki.given_chain import (
     validity_problem,
     with_key,
 )
-from caserver.pki.java_paths import common_name_fault, java_warning
+from caserver.pki.java_paths import planned_warnings
 from caserver.pki.name_constraints import (
     directory_names,
     exclusion,
@@ -196,8 +196,7 @@ def _advice(chain: GivenChain) -> Iterator[str]:
         if path_length_limit(pem) == below:
             yield f"the path length of {named(load_certificate(pem))} leaves no room to cross-sign another root"
     yield from strict_warnings(chain.intermediates, chain.root)
-    if fault := common_name_fault([*map(load_certificate, (*chain.intermediates, chain.root))]):
-        yield java_warning(fault)
+    yield from planned_warnings(chain.intermediates, chain.root)
 
 
 def _version_faults(certificate: x509.Certificate) -> list[Fault]:
