@@ -112,6 +112,7 @@ def _check_cluster(api: API, now: datetime, *, has_root: bool) -> list[Check]:
         *ca_health.check_servers(health),
         *releases,
         *(ca_health.check_problems("CA", known) if is_led else ()),
+        *(ca_health.check_cleanups(_cleanups(api), known) if is_led else ()),
         *ca_health.check_problems("this server", problems),
         *ca_health.check_expiry(forecast),
         *ca_health.check_secret(_keyring(api)),
@@ -153,6 +154,13 @@ def _settings(api: API) -> Any:
         answer = api.call("", "GET", "/v1/agent/self")
         return answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
     return {}
+
+
+def _cleanups(api: API) -> Any:
+    """Return the pending cleanups; none if the server cannot list them."""
+    with contextlib.suppress(CommandFailed):
+        return api.get("", "/v1/connect/ca/cleanup")["Cleanups"] or ()
+    return ()
 
 
 def _keyring(api: API) -> Any:
