@@ -14,8 +14,11 @@ x-server: &server
   entrypoint: [sh, -ec]
   command:
     - |
-      CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT="$$(cat /run/secrets/management.token)"
-      export CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
+      # Servers get only the hash of the first token. A cluster that has its token needs none.
+      if [ -e /run/first-token/sha256 ]; then
+        CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT_SHA256="$$(cat /run/first-token/sha256)"
+        export CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT_SHA256
+      fi
       exec caserver agent -config-dir=/etc/caserver/conf.d
   configs:
     - source: servers
@@ -23,7 +26,6 @@ x-server: &server
   secrets:
     - source: cluster_secret
       target: /etc/caserver/cluster/cluster_secret
-    - management.token
 
 x-admin: &admin
   <<: *container
@@ -60,6 +62,10 @@ services:
           mv ca/cluster_secret .
           rm -r ca admin.env # kubernetes/servers.hcl configures the servers
         fi
+        mkdir -p first-token
+        if [ -s management.token ]; then
+          tr -d '\r\n' < management.token | sha256sum | cut -c-64 > first-token/sha256
+        fi
         chown -R 10001 .
     volumes:
       - ./secrets:/secrets
@@ -77,6 +83,7 @@ services:
         aliases: [caserver, caserver-0.caserver-peers]
     volumes:
       - data-0:/var/lib/caserver
+      - ./secrets/first-token:/run/first-token:ro
   caserver-1:
     <<: *server
     hostname: caserver-1
@@ -85,6 +92,7 @@ services:
         aliases: [caserver, caserver-1.caserver-peers]
     volumes:
       - data-1:/var/lib/caserver
+      - ./secrets/first-token:/run/first-token:ro
   caserver-2:
     <<: *server
     hostname: caserver-2
@@ -93,6 +101,7 @@ services:
         aliases: [caserver, caserver-2.caserver-peers]
     volumes:
       - data-2:/var/lib/caserver
+      - ./secrets/first-token:/run/first-token:ro
 
   # Keeps the CA for `admin` current, and creates a join string unless the workload agent has joined.
   join-token:
@@ -195,5 +204,3 @@ configs:
 secrets:
   cluster_secret:
     file: secrets/cluster_secret
-  management.token:
-    file: secrets/management.token

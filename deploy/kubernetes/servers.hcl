@@ -27,7 +27,7 @@ tls {
   names = ["caserver", "caserver.caserver.svc"]
 }
 
-# The first token comes from CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT.
+# The first token comes from CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT, or with Compose from its hash.
 acl {
   enabled        = true
   default_policy = "deny"

@@ -10,6 +10,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -141,6 +142,8 @@ def in_compose(secrets: Path) -> Iterator[Container]:
         directories = tuple(volume.split(":")[1] for volume in each.get("volumes", ()))
         mounts = [{"source": one, "target": f"/run/secrets/{one}"} if isinstance(one, str) else one for one in mounts]
         files = {mount["target"]: given[mount["source"]] for mount in mounts}
+        for source, target, *_ in (volume.split(":") for volume in each.get("volumes", ()) if volume.endswith(":ro")):
+            files |= {f"{target}/{file.name}": file for file in (secrets.parent / "compose" / source).iterdir()}
         words, environ = each.get("command", []), {}
         if "entrypoint" in each:
             environ = {key: files[path].read_text() for key, path in re.findall(r'(\w+)="\$\$\(cat (\S+)\)"', words[0])}
@@ -175,7 +178,8 @@ def test_every_container_starts_with_its_configuration(
         verb, *words = container.unpacked(tmp_path / str(number)) or [""]
         if verb == "agent":
             assert main(["validate", "-node=caserver-0", *words], container.environ) == 0
-            assert list(container.environ) == ["CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT"]
+            hashed = "" if container.name == "server" else "_SHA256"
+            assert list(container.environ) == [f"CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT{hashed}"]
         elif verb == "workload":
             read_settings([words[0].partition("=")[2]], client=ClientSettings())
         elif verb == "signer":
@@ -190,6 +194,17 @@ def test_every_container_starts_with_its_configuration(
     assert checked[:5] == ["server", "workload", "workload", "signer", "workload"]
     assert checked[5:] == ["caserver-0", "caserver-1", "caserver-2", "workload"]
     assert capsys.readouterr().err == ""  # no warning
+
+
+def test_servers_of_compose_get_only_the_hash_of_the_management_token(secrets: Path) -> None:
+    token = (secrets.parent / "compose/secrets/management.token").read_text().strip()
+    servers = [each for each in in_compose(secrets) if each.name.startswith("caserver-")]
+
+    assert [value.strip() for each in servers for value in each.environ.values()] == [
+        sha256(token.encode()).hexdigest()
+    ] * 3
+    assert not any(token in file.read_text() for each in servers for file in each.files.values())
+    assert not any("/secrets" in each.directories for each in servers)
 
 
 def test_rules_token_permissions_and_example_of_the_signer_fit_each_other() -> None:
