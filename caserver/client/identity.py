@@ -25,8 +25,14 @@ from caserver.client.reports import OwnReporter
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state, write_state
 from caserver.common.environment import Clock, SystemClock
+from caserver.common.text.values import is_spiffe_id
+from caserver.errors import InvalidRequest
 from caserver.pki import tls
-from caserver.pki.spiffe import NAMESPACE  # noqa: F401 - release 0.2.0 offered this name here
+from caserver.pki.spiffe import (
+    NAMESPACE,  # noqa: F401 - release 0.2.0 offered this name here
+    named_service,
+    service_name,
+)
 
 FIRST_WITHIN = 60.0  # seconds until the first certificate
 CATCH_UP_WITHIN = 3.0  # seconds that a start from the state file waits for the servers
@@ -76,17 +82,19 @@ class Identity:
     ) -> None:
         """Wait for the first certificate; ClientError after ``timeout`` seconds without one.
 
-        It comes from the workload agent at ``socket`` (``unix:///path``), from any of the ``servers``, from the files in
-        ``directory``, or from ``source``. Without them, SPIFFE_ENDPOINT_SOCKET or CONSUL_HTTP_ADDR names the place.
+        ``service`` is a name or a SPIFFE ID. The certificate comes from the workload agent at ``socket`` (``unix:///path``),
+        from any of the ``servers``, from the files in ``directory``, or from ``source``.
+        Without them, SPIFFE_ENDPOINT_SOCKET or CONSUL_HTTP_ADDR names the place.
 
         ``trust_domain`` is the only one to accept. ``state_file`` keeps certificate, key and roots for the next start.
         """
+        given, service = service, _name(service)
         if directory:
             others = {"socket": socket, "servers": servers, "source": source, "state_file": state_file}
             if given := " and ".join(name for name, value in others.items() if value):
                 raise ValueError(f"directory cannot be combined with {given}: the identity comes only from its files")
             source = Directory(Path(directory), service, trust_domain)
-        source = source or _source(service, socket, servers, trust_domain, state_file, timeout)
+        source = source or _source(given, socket, servers, trust_domain, state_file, timeout)
         self._service, self._source, self._process = service, source, os.getpid()
         clock = SystemClock()
         end = clock.monotonic() + timeout
@@ -99,6 +107,9 @@ class Identity:
                 reason = f": {problem}" if problem else ""
                 raise ClientError(f"no certificate for service {service} within {timeout:g} seconds{reason}")
             identities = source.wait(identities.version, left)
+        if is_spiffe_id(given) and (found := identities.leaves[service].spiffe_id) != named_service(given).uri:
+            source.close()
+            raise ClientError(f"the certificate is for {found}, not for {given}; check the ID")
 
     @property
     def problem(self) -> str:
@@ -147,6 +158,13 @@ class _ReportingFeed(Feed):
         super().close()
 
 
+def _name(given: str) -> str:
+    try:
+        return service_name(given)
+    except InvalidRequest as exc:
+        raise ValueError(exc.detail) from None
+
+
 def _source(
     service: str, socket: str, servers: Sequence[str], trust_domain: str, state_file: str | Path, timeout: float
 ) -> Source:
@@ -163,7 +181,7 @@ def _source(
             trust_domain=trust_domain,
             subscribers=[partial(_save, Path(state_file).absolute())] if state_file else [],
         )
-        if service in feed.identities.leaves:  # its root may be withdrawn by now
+        if service_name(service) in feed.identities.leaves:  # its root may be withdrawn by now
             feed.catch_up(min(timeout, CATCH_UP_WITHIN))
         return feed
     from caserver.client.workload_api import WorkloadAPI  # noqa: PLC0415 - loads the gRPC library
