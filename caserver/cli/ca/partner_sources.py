@@ -22,4 +22,4 @@ def source_lines(partner: Any) -> list[str]:
 
 def fingerprints(digests: Iterable[str]) -> str:
     """Return the beginnings of all fingerprints. None is left out, because a thief may have added one to the real ones."""
-    return ", ".join(each[:_DIGITS] for each in digests)
+    return ", ".join(each[:_DIGITS] for each in sorted(digests))

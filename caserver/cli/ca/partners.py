@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
+from caserver.cli.ca.partner_sources import source_lines
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, format_flag, say, show, table, warn
 
@@ -76,8 +77,30 @@ def _remove(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document = API(parsed, environ).get("Error listing the partners", _PARTNERS)
-    show(parsed, document, lambda found: _text(found["Partners"]) if found["Partners"] else "There is no partner.")
+    api = API(parsed, environ)
+
+    def as_text(found: Any) -> str:
+        if not found["Partners"]:
+            return "There is no partner."
+        sources = [(each["TrustDomain"], each) for each in found["Partners"]] + [("This cluster", _own(api, found))]
+        blocks = ("\n  ".join((f"{name}:", *source_lines(each))) for name, each in sources)
+        return "\n".join((_text(found["Partners"]).rstrip("\n"), "", *blocks))
+
+    show(parsed, api.get("Error listing the partners", _PARTNERS), as_text)
+
+
+def _own(api: API, listed: Any) -> dict[str, Any]:
+    """Describe this cluster as its partners should see it."""
+    from caserver.pki.ca_list import fingerprint  # noqa: PLC0415 - as above
+    from caserver.pki.partner_string import parse_partner  # noqa: PLC0415
+
+    roots = api.get("Error reading the roots", "/v1/connect/ca/roots")["Roots"]
+    own = parse_partner(listed["String"]) if listed["String"] else None
+    return {
+        "URLs": [f"https://{each}" for each in own.servers] if own else [],
+        "Fingerprints": own.fingerprints if own else (),
+        "Roots": [fingerprint(each["RootCert"]) for each in roots],
+    }
 
 
 def _services(parsed: Parsed) -> list[str] | None:
@@ -201,7 +224,8 @@ COMMANDS = (
     ),
     Command(
         words="connect ca partner list",
-        description="List the partners: their services, the last fetch, and whether they have this cluster's bundle.",
+        description="List the partners: their services, the last fetch, and whether they have this cluster's bundle. "
+        "Addresses and fingerprints follow; a partner finds the same ones under `This cluster` in its own list.",
         flags=api_flags(_FORMAT),
         run=_list,
     ),

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
-from caserver.pki.certificates import load_certificate, public_key_der
+from caserver.pki.certificates import der_fingerprint, load_certificate, public_key_der
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import REFUSED, Contents, Owner, other_domains, own_roots, read_file
@@ -22,7 +22,7 @@ from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
 from caserver.server.state.log import Log
 from caserver.server.state.machine.expiry import unexpired
-from caserver.server.state.machine.federation_apply import partner_named, partners_of
+from caserver.server.state.machine.federation_apply import is_same_source, partner_named, partners_of
 from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
 from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
 from caserver.server.state.stored.model import CAState, RequestRecord
@@ -57,7 +57,8 @@ class Partners:
         command = AddPartner(attempt.caller.request_id, now, _added_at(present), partner, request.services is None)
         index = await _commit(attempt, command, "added")
         omissions = map(printable, filter(None, dict.fromkeys((in_file, in_answer))))
-        return PartnerChanged(index, (*omissions, *_warnings(state, partner, request.services or (), now)))
+        warnings = *omissions, *_warnings(state, partner, request.services or (), now)
+        return PartnerChanged(index, (*warnings, *(_replacement_warnings(present, partner) if present else ())))
 
     async def _fetched(self, partner: Partner, state: CAState, owner: Owner) -> tuple[Partner, str]:
         """Prove that the endpoint works, and say what is left out of its answer.
@@ -146,9 +147,8 @@ def _wanted(request: Federate, present: Partner | None, owner: Owner) -> tuple[P
         raise InvalidRequest(f"the bundle {exc}") from None
     remote = None
     if endpoint.profile == "caserver":
-        remote = Remote(
-            request.authorities, withdrawals=present.remote.withdrawals if present and present.remote else ()
-        )
+        known = present.remote if present and is_same_source(present, request.authorities) else None
+        remote = Remote(request.authorities, withdrawals=known.withdrawals if known else ())
     kept = present.services if present else ()
     services = kept if request.services is None else _checked(request.services)
     return Partner(request.trust_domain, services, endpoint, stored(found), remote), left_out(found)
@@ -172,6 +172,28 @@ def _unknown_services(state: CAState, services: tuple[str, ...], now: int) -> It
 
 def _added_at(partner: Partner | None) -> int:
     return partner.added_at if partner else 0
+
+
+def _withdrawn(partner: Partner) -> set[str]:
+    return {name for name, count in partner.remote.withdrawals if count % 2} if partner.remote else set()
+
+
+def _replacement_warnings(former: Partner, partner: Partner) -> Iterator[str]:
+    if dropped := {*former.bundle.roots} - {*partner.bundle.roots}:
+        yield (
+            f"roots of the former source that are no longer trusted: {len(dropped)}. Open connections stay open; if that "
+            "source was an impostor, restart the services that it may have called"
+        )
+    if returned := sorted(_withdrawn(former).intersection(map(der_fingerprint, partner.bundle.roots))):
+        yield (
+            f"the former source had reported these roots as withdrawn, and they are trusted again: {first_few(returned)}. "
+            "Ask the partner: if it has restored an old backup, it must withdraw them again"
+        )
+    if partner.remote and len(_withdrawn(partner)) > partner.remote.withdrawals_offered:
+        yield (
+            "roots that this partner has reported as withdrawn stay refused, although it no longer reports that. Only if "
+            "the partner has never withdrawn them, remove it and add it again"
+        )
 
 
 def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import assert_never
 
 from immutables import Map
@@ -23,6 +24,7 @@ from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
 REMOVED_MAX = 1000  # trust domains
+_NEW_SOURCE_LEVEL = 4  # the replacement of a caserver by another source counts as its removal
 _PER_SECOND = 1_000_000  # no index rises faster, and JavaScript still reads the number exactly
 
 Step = tuple[CAState, Result]
@@ -38,11 +40,19 @@ def partner_named(state: CAState, trust_domain: str) -> Partner | None:
     return state.federation.partners.get(trust_domain) if state.federation else None
 
 
+def is_same_source(present: Partner, authorities: Collection[str]) -> bool:
+    """Return whether a caserver with these CAs of HTTPS may inherit the withdrawals that a partner has reported.
+
+    Otherwise the former source may have been an impostor, who can report the roots of the real partner as withdrawn.
+    """
+    return present.remote is not None and set(present.remote.authorities).issubset(authorities)
+
+
 def apply_partner(state: CAState, command: PartnerCommand) -> Step:
     """Return the state after the command of an operator, and the result."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
-    changed = _changed(state.federation or Federation(), command, own=state.trust_domain)
+    changed = _changed(state.federation or Federation(), command, own=state.trust_domain, level=state.level)
     if isinstance(changed, Refused):
         return state, changed
     after = _published(state, changed)
@@ -50,7 +60,7 @@ def apply_partner(state: CAState, command: PartnerCommand) -> Step:
     return replace(after, requests=requests), Applied(after.index)
 
 
-def _changed(before: Federation, command: PartnerCommand, *, own: str | None) -> Federation | Refused:
+def _changed(before: Federation, command: PartnerCommand, *, own: str | None, level: int) -> Federation | Refused:
     domain = command.trust_domain
     present, removed_at = before.partners.get(domain), before.removed.get(domain, 0)
     if (present.added_at if present else 0) != command.expect_added_at:
@@ -62,7 +72,11 @@ def _changed(before: Federation, command: PartnerCommand, *, own: str | None) ->
             partners = before.partners.set(domain, replace(partner, services=services, added_at=added_at))
             if domain == own or len(partners) > PARTNERS_MAX:
                 return Refused(Reason.INVALID, "this is the own trust domain, or there are too many partners")
-            return replace(before, partners=partners)
+            authorities = partner.remote.authorities if partner.remote else ()
+            if level < _NEW_SOURCE_LEVEL or not (present and present.remote) or is_same_source(present, authorities):
+                return replace(before, partners=partners)
+            # A removal of the former source makes hosts forget what it has told them, and no backup brings it back.
+            return Federation(partners, _latest({**before.removed, domain: present.added_at}))
         case SetPartnerServices() | RemovePartner():
             if present is None:
                 return Refused(Reason.INVALID, f"there is no partner {domain}")

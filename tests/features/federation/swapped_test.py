@@ -1,0 +1,54 @@
+"""A partner that a thief has swapped for an impostor, and its replacement by a fresh string."""
+
+import msgspec
+
+from caserver.client.model.bundles import Bundles, learned
+from caserver.pki.bundle_list import BundleList
+from caserver.pki.certificates import der_fingerprint
+from caserver.server.state.log import submit
+from caserver.server.state.stored.commands import RefreshPartner
+from tests.contract.partners import ROUND_TRIP
+from tests.contract.revoking import read
+from tests.features.federation import commands_test
+
+net, world, run = commands_test.net, commands_test.world, commands_test.run
+
+EU = {"config": {"trust_domain": "eu.example"}}
+
+
+async def learn(us, held):
+    answer = await us.bundles(Services=["web"], Known=list(held.partners))
+    return learned(held, msgspec.json.decode(msgspec.json.encode(answer), type=BundleList))
+
+
+async def test_a_fresh_string_ends_the_roots_keys_and_lies_of_an_impostor(net, run):
+    us, eu, impostor = net.hosts["us.test"], await net.cluster("eu", **EU), await net.cluster("impostor", **EU)
+    for each in (eu, impostor):
+        await each.do("jwt-issuer", {})
+    read(await us.add(impostor))
+    # The state after an answer that reports the real root as withdrawn.
+    partner, (real,) = us.partner, eu.roots
+    lie = msgspec.structs.replace(partner.remote, withdrawals=((der_fingerprint(real), 1),))
+    await submit(us.world.log, RefreshPartner(0, "eu.example", partner.added_at, partner.bundle, lie))
+    host, backup = await learn(us, Bundles()), await us.backup()
+
+    printed = await run(f"connect ca partner add -replace {await eu.string()}")
+
+    assert ("no longer trusted: 1" in printed, der_fingerprint(real) in printed) == (True, True)
+    for held in (us.partner.bundle, (await learn(us, host)).partners["eu.example"]):
+        assert (held.roots, set(held.jwt_keys)) == ((real,), set(eu.state.jwt.published))
+    await us.restore(backup)
+    await net.clock.advance(ROUND_TRIP)
+    assert us.foreign_roots == eu.roots
+
+
+async def test_the_list_shows_what_the_partner_reads_of_itself(net, run):
+    us, eu = net.hosts["us.test"], await net.cluster("eu")
+    read(await us.add(eu))
+
+    theirs, ours = (await run("connect ca partner list")).split("This cluster:")
+
+    for text, side in ((theirs, eu), (ours, us)):
+        assert f"CAs of HTTPS: {side.world.node.https_ca.fingerprints[0][:32]}\n" in text
+        assert f"roots: {der_fingerprint(*side.roots)[:32]}\n" in text
+    assert "addresses: https://eu.test:8501" in theirs
