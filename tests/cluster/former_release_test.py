@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from caserver.pki.ca_list import fingerprint
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.cluster.upgrade_test import (
     CURRENT,
@@ -90,3 +91,24 @@ def test_a_cluster_of_the_former_release_is_upgraded_in_the_middle_of_a_revocati
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
+
+
+def test_the_commands_after_a_theft_work_with_servers_of_the_former_release(tmp_path, former):
+    partner = operator_root("ec-256", trust_domain="eu.example", start=datetime.now(UTC))["RootCert"]
+    (tmp_path / "token").write_text(MANAGEMENT)
+    with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
+        (node,) = cluster
+        node.prefix = prefix(former)
+        cluster.start_ready()
+        wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
+        write(node, "/v1/connect/ca/partners", {"TrustDomain": "eu.example", "Profile": "file", "Bundle": partner})
+        planted = write(node, "/v1/acl/token", {"Policies": [{"Name": "global-management"}]}).json()
+
+        review = cli(node, "operator review -since=1h")
+
+        assert review.startswith("Management tokens: 2")
+        assert f"new       {planted['AccessorID']}" in review
+        assert ("unknown   eu.example" in review, "\n  unchanged" in review) == (True, False)
+        assert f"roots: {fingerprint(partner)[:32]}" in cli(node, "connect ca partner list")
+        assert planted["AccessorID"] in cli(node, f"acl token replace -delete-others -token-file={tmp_path}/token")
+        assert node.get("/v1/acl/tokens", token=planted["SecretID"]).status == 403

@@ -103,10 +103,18 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
     first = servers.on(servers.nodes[0])
     shutil.move(tmp_path / "safe", first.home / "cluster")
     (first.home / "backup.snap").write_bytes(backup)
-    init, install, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
+    init, install, finish, end_tokens = blocks("guides/restore.md#restore-into-a-new-cluster")
     first.run("\n".join(init).replace("10.0.1.", "127.0.0."))
     start(servers, first.home / "cluster", install)
     first.type(*finish)
 
     for folder in ("cluster", "lost"):  # each has its own management token
         assert first.run(f". {folder}/admin.env; caserver acl token list > /dev/null; {ROOTS} -format=pem") == before
+    first.run("cp lost/management.token old.token")
+
+    first.run("\n".join(end_tokens))
+
+    assert "ACL not found" in first.run(
+        ". cluster/admin.env; caserver acl token list -token-file=old.token", fails=True
+    )
+    assert first.run(". cluster/admin.env; caserver operator review").startswith("Management tokens: 1 ")

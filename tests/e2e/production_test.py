@@ -209,7 +209,7 @@ def test_recovery_replaces_a_lost_server(site: Site) -> None:
 
 
 def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
-    init, start, finish = blocks("guides/restore.md#restore-into-a-new-cluster")
+    init, start, finish, end_tokens = blocks("guides/restore.md#restore-into-a-new-cluster")
     first, roots = site["ca1"], "caserver connect ca roots -format=pem"
     before = first.run(f"caserver snapshot save backup.snap > /dev/null; {roots}")
     for name, folder in zip(SERVERS, ("cluster/ca1", "ca2", "ca3"), strict=True):
@@ -226,7 +226,7 @@ def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
     site["web"].run("systemctl restart caserver-workload")  # instead of half an hour until its next login
     wait_until_healthy(first)
     assert first.run(roots) == before
-    first.run("\n".join(finish))
+    first.run("\n".join([*finish, *end_tokens]))
 
 
 def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(site):

@@ -251,7 +251,7 @@ def _automatic_backup(site: Site) -> bytes:
 
 
 def _restore_into_new_cluster(site: Site, link: str, backup: bytes) -> None:
-    init, start, finish = blocks(link)
+    init, start, finish, _end_tokens = blocks(link)  # the drills go on with the token of the backup
     first = site.servers.on(site.servers.nodes[0])
     (first.home / "backup.snap").write_bytes(backup)
     (first.home / "cluster/ca1").mkdir(parents=True)

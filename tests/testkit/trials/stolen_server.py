@@ -11,7 +11,7 @@ import shutil
 import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -27,12 +27,14 @@ from tests.testkit.processes.installed import Terminal
 from tests.testkit.programs.examples import Machine
 from tests.testkit.traffic.moving import FromInit
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN, SERVERS, Mesh, service_mesh
+from tests.testkit.trials.planted import Planted
 
 RUNBOOK = "runbooks/stolen-server.md"
 ROOTS = "/v1/connect/ca/roots"
 LEAF = "/v1/agent/connect/ca/leaf/shop"
 BOOTSTRAP = "/v1/acl/bootstrap"
 AUDIENCE = "web"
+SCREEN = 40  # lines
 HANDSHAKES = 6  # of each client in each stage
 # The server of a machine with the file `crash` is killed just before its second round.
 _SSH = """#!/bin/sh
@@ -76,7 +78,7 @@ def _program(terminal: Terminal, name: str, text: str) -> None:
 
 def stolen_server(directory: Path, *, pause: float) -> None:
     """Steal the leader, and type the runbook. The next leader is killed in the change of the secret and in the revocation."""
-    with FromInit(directory) as servers:
+    with FromInit(directory) as servers, ExitStack() as stack:
         admin, folder = _install(servers)
         admin.type("caserver connect ca jwt-issuer enable")
         token, urls = (
@@ -86,7 +88,9 @@ def stolen_server(directory: Path, *, pause: float) -> None:
         with service_mesh(servers.nodes[0], urls, token=token, pause=pause, prepared=partial(_joined, admin)) as mesh:
             stolen = servers.leader()
             other = json.loads(admin.type("caserver acl token create -service-identity=shop -format=json"))
+            planted = Planted(stack, admin.home, servers.leader, token)
             disk = _steal(servers, stolen, token)
+            planted.plant()
             admin.type("caserver acl disable")  # the thief has the management token, too
             with _thief(disk) as thief:
                 leaf = partial(_leaf, thief, other["SecretID"], disk)
@@ -98,7 +102,9 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 admin.type(*remove, STOLEN=stolen.name)
                 _change_secret(servers, admin, *change)
                 _flow(mesh)
-                assert other["AccessorID"] in admin.type(*review)
+                planted.undo(
+                    admin.type(*review, TIME=planted.since, PARTNER_FILE=planted.partner_file.name), admin.type
+                )
                 admin.type(*delete, ID=other["AccessorID"])
                 _revoke_all(servers, admin, *end)
                 admin.type(*save)
@@ -107,6 +113,7 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 assert not _is_valid(mesh, jwt)
                 assert _is_valid(mesh, admin.type(f"caserver connect ca jwt -audience={AUDIENCE} shop").strip())
 
+            planted.require_dead(admin.type)
             _check_disk(servers, stolen, folder, token, other["SecretID"])
             _add(servers, admin, stolen, folder, add)
             _check(servers, admin, forgery)
@@ -256,8 +263,8 @@ def _add(servers: FromInit, admin: Admin, node: Node, folder: Path, commands: li
 
 
 def _check(servers: FromInit, admin: Admin, forgery: Forgery) -> None:
-    ((review,),) = blocks(f"{RUNBOOK}#check")
-    shown = admin.type(review)
+    shown = admin.type("caserver operator review")
+    assert len(shown.splitlines()) < SCREEN, shown  # with room for a third host
     assert not re.search(r"(?m)^(FAIL|WARN +secret)", shown), shown
     (root,) = servers.leader().get(ROOTS).json()["Roots"]
     assert root["ID"] != forgery.root_id

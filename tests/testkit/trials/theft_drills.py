@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import json
+import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.testkit.builders.forgery import Forgery
 from tests.testkit.builders.web_certs import Pair, client_context
@@ -13,6 +15,7 @@ from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import PROGRAMS, Site
+from tests.testkit.trials.planted import DOMAIN, Planted
 
 HOST = "runbooks/stolen-host.md#steps"
 TOKEN = "runbooks/stolen-token.md#steps"
@@ -52,38 +55,32 @@ def stolen_host(site: Site) -> None:
 
 
 def stolen_token(site: Site) -> None:
-    """With the management token, the thief makes a token and a host, and turns ACLs off."""
-    node, (replace, (review, delete_token, delete_host), revoke) = site.servers.followers()[0], blocks(TOKEN)
+    """With the management token, the thief plants one of everything, joins a host, and turns ACLs off."""
+    node, (replace, review, add_partner, revoke) = site.servers.followers()[0], blocks(TOKEN)
     terminal = site.servers.on(node)
-    terminal.run("cp management.token stolen.token")
-    terminal.run("caserver acl token create -description=backup -policy-name=global-management -out=second.token")
-    _join(terminal, "intruder")
-    stolen = _stolen(site, terminal.home / "intruder/out")
-    terminal.run("caserver acl disable")
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(TemporaryDirectory(dir=terminal.home)))
+        planted = Planted(stack, directory, site.servers.leader, site.servers.token)
+        planted.plant()
+        _join(terminal, "intruder")
+        stolen = _stolen(site, terminal.home / "intruder/out")
+        terminal.run("caserver acl disable")
 
-    terminal.type(*replace)
-    site.servers.token = (terminal.home / "management.token").read_text().strip()
-    for each in site.servers:
-        (site.servers.on(each).home / "management.token").write_text(site.servers.token)
-    found = terminal.type(review)
-    token = json.loads(terminal.run("caserver acl token read -self -token-file=second.token -format=json"))[
-        "AccessorID"
-    ]
-    (host,) = (
-        each["ID"]
-        for each in json.loads(terminal.run("caserver acl host list -format=json"))
-        if "intruder" in str(each)
-    )
-    assert token in found
-    assert host in found
-    terminal.type(delete_token, ID=token)
-    terminal.type(delete_host, ID=host)
-    _revoke(site, node, revoke)
+        terminal.type(*replace)
+        site.servers.token = (terminal.home / "management.token").read_text().strip()
+        for each in site.servers:
+            (site.servers.on(each).home / "management.token").write_text(site.servers.token)
+        found = terminal.type(*review, TIME=planted.since)
+        planted.undo(found, terminal.run)
+        (host,) = re.findall(r"(?m)^  new +(\S+)  intruder: shop", found)
+        terminal.run(f"caserver acl host delete -id={host}")
+        terminal.type(*add_partner, PARTNER_FILE=str(planted.partner_file.relative_to(terminal.home)))
+        _revoke(site, node, revoke)
 
-    _wait_for_refusals(site, stolen)
-    _require_refusal(terminal, "intruder")
-    for file in ("stolen.token", "second.token"):
-        assert "ACL not found" in terminal.run(f"caserver acl token list -token-file={file}", fails=True)
+        _wait_for_refusals(site, stolen)
+        _require_refusal(terminal, "intruder")
+        planted.require_dead(terminal.run)
+        terminal.run(f"caserver connect ca partner remove {DOMAIN}")
 
 
 def _join(terminal: Terminal, name: str) -> None:

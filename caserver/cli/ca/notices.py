@@ -1,0 +1,56 @@
+"""Warnings that commands add from further requests. A request that fails adds none."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from caserver.cli.flags import CommandFailed
+from caserver.cli.management import BUILTIN_POLICY
+from caserver.client import UnexpectedResponse
+from caserver.common.text.quoting import first_few
+
+if TYPE_CHECKING:
+    from caserver.cli.api import API
+    from caserver.pki.diagnosis import Check
+
+_INITIAL = "Initial Management Token"
+
+
+def unreachable_partners(api: API) -> list[str]:
+    """Return a warning for each caserver whose confirmation a revocation would wait for in vain."""
+    with suppress(CommandFailed):
+        return [
+            f"the last fetch from the partner {each['TrustDomain']} has failed ({each['Error']}). The revocation waits "
+            "for its confirmation; repair that first, or -force cuts it off"
+            for each in api.get("", "/v1/connect/ca/partners").get("Partners", ())
+            if each["Error"] and each["TrustsUs"]
+        ]
+    return []
+
+
+def problems_of_leader(api: API) -> list[str]:
+    """Return the problems that the leader knows, such as a key or a provider that does not sign."""
+    health: Any = {}
+    try:
+        health = api.get("", "/v1/operator/autopilot/health")
+    except CommandFailed as exc:
+        if isinstance(refusal := exc.__cause__, UnexpectedResponse) and refusal.text.startswith("{"):
+            health = json.loads(refusal.text)  # a server is unhealthy
+    return [f"{each['Code']}: {each['Reason']}" for each in health.get("Degraded", ())]
+
+
+def check_inherited_tokens(api: API) -> list[Check]:
+    """Warn if a new cluster has a management token of its own, and still accepts those of its backup."""
+    from caserver.pki.diagnosis import Check  # noqa: PLC0415 - loads the certificate library
+
+    with suppress(CommandFailed):
+        roots = api.call("", "GET", "/v1/connect/ca/roots", query={"stale": ""})
+        restored = int(roots.headers.get("X-Caserver-Restored", 0))
+        tokens = api.get("", "/v1/acl/tokens", policy=BUILTIN_POLICY, stale="") if restored else ()
+        old = [each["AccessorID"] for each in tokens if each["CreateIndex"] <= restored]
+        if old and any(each["CreateIndex"] > restored and each["Description"] == _INITIAL for each in tokens):
+            problem = f"management tokens from before the restore still work: {first_few(old)}"
+            return [Check("tokens", problem, "run caserver acl token replace -delete-others", is_warning=True)]
+    return []
