@@ -234,6 +234,7 @@ class Feed:
             had_lost_root = self._memory.has_lost_root
             self._advance(roots)
             self._note({_BUNDLE: ""})
+            self._note(self._foreign(roots, self._given))  # a stored leaf would hide that until it is due
             if self._memory.has_lost_root and not had_lost_root:
                 _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
             if roots.bundles and not self._follows_bundles:
@@ -394,7 +395,7 @@ class Feed:
 
     def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
-        if foreign := {each: text for each in services if (text := _id_problem(self._given[each], roots))}:
+        if foreign := self._foreign(roots, services):
             self._failed(foreign, is_outage=False)
             services = [each for each in services if each not in foreign]
             if not services:
@@ -415,6 +416,10 @@ class Feed:
             return False
         self._note({_TOKEN: ""})
         return self._receive(roots, private_keys, results)
+
+    def _foreign(self, roots: RootsAnswer, services: Iterable[str]) -> dict[str, str]:
+        """Return the problem of each service whose given SPIFFE ID these servers do not issue."""
+        return {each: text for each in services if (text := _id_problem(self._given[each], roots))}
 
     def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""

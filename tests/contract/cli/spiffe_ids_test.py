@@ -131,3 +131,12 @@ def test_a_feed_orders_only_ids_of_its_servers():
         wait_for("both refusals", lambda: (feed.problem("db") and feed.problem("api")) or None)
         assert "another trust domain" in feed.problem("db")
         assert "another datacenter" in feed.problem("api")
+
+
+def test_a_stored_leaf_does_not_hide_a_wrong_id():
+    ca = FakeCA(ManualClock())
+    with feeding(ca, "web") as feed:
+        before = leaves(feed, "web")
+
+    with feeding(ca, WEB, start_with=before) as feed:
+        assert "another trust domain" in wait_for("the refusal", lambda: feed.problem("web") or None)
