@@ -23,9 +23,11 @@ from caserver.common.net.host_port import host_port
 from caserver.common.net.proxy import Proxy
 from caserver.common.net.unix_socket import PATH_MAX
 from caserver.common.net.unix_socket import SCHEME as _UNIX
+from caserver.common.text import values
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, read_authorities, read_certificates, read_key, read_text
+from caserver.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from email.message import Message
@@ -54,6 +56,10 @@ _PROXY_REMEDIES = {  # by the status of an error page in HTML, which no server s
     413: "raise its limit, in nginx client_max_body_size",
     502: _UNANSWERED,
     504: _UNANSWERED,
+}
+_KINDS = {  # of the variables
+    **dict.fromkeys(("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "HTTP_TOKEN_FILE"), values.Kind.READ),
+    "HTTP_ADDR": values.Kind.ADDRESS,
 }
 # The contents of the client's certificate, its key, and the CAs.
 _TLSFiles = tuple[str | None, Secret | None, tuple[str, ...]]
@@ -133,7 +139,11 @@ class ClientSettings:
 
 def variable(environ: Mapping[str, str], name: str) -> str:
     """Return the variable ``CASERVER_<name>`` or, without it, ``CONSUL_<name>``. One filled from a file has a line end."""
-    return (environ.get(f"CASERVER_{name}") or environ.get(f"CONSUL_{name}") or "").strip("\ufeff\r\n")
+    text = (environ.get(f"CASERVER_{name}") or environ.get(f"CONSUL_{name}") or "").strip("\ufeff\r\n")
+    try:
+        return values.read(_KINDS.get(name), text, lambda _: None)  # like its flag; systemd does not expand ~
+    except values.Misread:  # its use fails with a message that names it
+        return text
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +233,15 @@ class Client:
         return self.call("PUT", "/v1/connect/ca/configuration", query=query, body=body.encode())
 
     def leaf(self, service: str, **query: str) -> Answer:
-        """Return the leaf of a service with its private key."""
+        """Return the leaf of a service, by its name or SPIFFE ID, with its private key."""
+        if values.is_spiffe_id(service):
+            from caserver.pki.spiffe import service_in  # noqa: PLC0415 - few calls need it
+
+            roots = self.roots()
+            try:
+                service = service_in(service, roots.json()["TrustDomain"], roots.headers["X-Caserver-Datacenter"] or "")
+            except InvalidRequest as exc:
+                raise ClientError(exc.detail) from exc
         return self.call("GET", f"/v1/agent/connect/ca/leaf/{quote(service, safe='')}", query=query)
 
     def sign(self, csr_pem: str, **query: str) -> Answer:

@@ -23,8 +23,6 @@ _NONE = "none"
 def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len(parsed.arguments) != 1 or not parsed.arguments[0]:
         raise UsageError("name one service")
-    if parsed.arguments[0].startswith("spiffe://"):
-        raise UsageError("give the name of the service, not its SPIFFE ID")
     if not (audiences := parsed.texts("audience")):
         raise UsageError("name the receiver of the token with -audience")
     body = json.dumps({"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None})
