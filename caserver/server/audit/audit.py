@@ -26,7 +26,7 @@ from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignForClients
 from caserver.server.operations.cluster import LeadershipMoved
 from caserver.server.operations.jwts import JWTSigned, SignJWT
-from caserver.server.operations.request import Answer, Request
+from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.raft.ports import Committed, Leadership, NotCommitted, Outcome, OutcomeUnknown
 from caserver.server.state.log import Log
 from caserver.server.state.stored.commands import Command, IssueLeaves
@@ -85,7 +85,7 @@ class Audit:
             finally:
                 _caller.reset(before)
             if trail is not None and isinstance(answer, LeavesSigned):
-                await _issued(trail, clients or [who] * len(answer.results), answer)
+                answer = await _issued(trail, clients or [who] * len(answer.results), answer)
             elif trail is not None and isinstance(request, SignJWT) and isinstance(answer, JWTSigned):
                 trail.write("jwt issued", **who, **_token(request, answer))
                 await _written(trail, "token")
@@ -203,11 +203,21 @@ class _RecordedLog:
         return await self._log.changed(select, seen)
 
 
-async def _issued(trail: Trail, clients: Sequence[Mapping[str, str]], answer: LeavesSigned) -> None:
+async def _issued(trail: Trail, clients: Sequence[Mapping[str, str]], answer: LeavesSigned) -> LeavesSigned:
+    """Write the lines of the leaves. A refusal has none, so it does not depend on the trail."""
+    count = 0
     for who, leaf in zip(clients, answer.results, strict=True):
         if isinstance(leaf, IssuedLeaf):
             trail.write("leaf issued", **who, **_certificate(leaf))
-    await _written(trail, "leaf")
+            count += 1
+    try:
+        if count:
+            await _written(trail, "leaf")
+    except CommitFailed as exc:
+        if count == len(answer.results):
+            raise
+        return LeavesSigned(tuple(Failure.of(exc) if isinstance(each, IssuedLeaf) else each for each in answer.results))
+    return answer
 
 
 async def _written(trail: Trail, what: str) -> None:

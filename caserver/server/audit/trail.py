@@ -1,6 +1,6 @@
 """Collects audit records on the event loop and writes them in a thread, so that a slow disk delays nothing.
 
-While the file cannot be written, up to ``HELD_MAX`` records wait. The number of lost records is written later.
+While the file cannot be written, a limited number of records wait. The number of lost records is written later.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from caserver.server.audit.chain import record
 from caserver.server.audit.file import AuditFile
 
 HELD_MAX = 20_000  # waiting records
+HELD_BYTES_MAX = 16 << 20  # the same in bytes
 GATHERED = 0.05  # seconds for which records are collected, unless lines are required
 RETRY = 1.0  # seconds after a failed write
 STALLED = 5.0  # seconds after which a write counts as failed
@@ -35,9 +36,11 @@ class Trail:
         self._workers = workers
         self._clock = clock
         self._records: list[bytes] = []
+        self._bytes = 0  # of ``_records``
         self._lost = 0
         self._given = asyncio.Event()
         self._written = asyncio.Future[str | None]()
+        self._latest: asyncio.Future[str | None] | None = None  # ``_written`` when the last record was added
         self._writing: asyncio.Future[None] | None = None
         self._batch: list[bytes] = []  # being written; the thread removes the written records
 
@@ -48,15 +51,19 @@ class Trail:
 
     def write(self, event: str, **fields: object) -> None:
         """Add a line. ``fields`` must not hold a secret."""
-        if len(self._records) >= HELD_MAX:
+        if len(self._records) >= HELD_MAX or self._bytes >= HELD_BYTES_MAX:
             self._lost += 1
             return
-        self._records.append(record(self._clock.now(), event, fields))
+        self._records.append(added := record(self._clock.now(), event, fields))
+        self._bytes += len(added)
+        self._latest = self._written
         self._given.set()
 
     async def written(self) -> None:
         """Wait until all lines are in the file; Unavailable if they cannot be written."""
-        fault = self.fault or await shielded(self._written)
+        fault = self.fault or ("the audit trail is not written: too many lines are waiting" if self._lost else None)
+        if fault is None and self._latest is not None and not self._latest.done():
+            fault = await shielded(self._latest)
         if fault is not None:
             raise Unavailable(fault)
 
@@ -89,7 +96,7 @@ class Trail:
     async def _flush(self) -> None:
         """Write all records. After a failure they come first in the next attempt."""
         self._given.clear()
-        self._batch, self._records = self._records, []
+        self._batch, self._records, self._bytes = self._records, [], 0
         written, self._written = self._written, asyncio.Future[str | None]()
         writing = self._writing = asyncio.ensure_future(self._workers.run(self._file.write, self._batch))
         with contextlib.suppress(OSError):  # TimeoutError is one, too
@@ -101,6 +108,7 @@ class Trail:
             writing.result()
         except OSError as exc:
             self._records[:0], self._batch = self._batch, []
+            self._bytes = sum(map(len, self._records))
             self._fail(written, str(exc))
             return
         self.seq = self._file.seq
