@@ -16,13 +16,16 @@ from typing import NamedTuple
 
 import msgspec
 
+from caserver.server.audit.shortening import in_ascii, shortened
 from caserver.server.keys.audit_keys import AuditKey
 
 OPENED = "trail opened"
+LINE_MAX = 1 << 10  # bytes of a line
+CHANGE_MAX = 16 << 10  # the same for a change, which has old and new values
+_SEAL = len('"seq":,,"mac":""\n') + 18 + 32  # bytes that ``sealed`` adds, at most
 _LINE = re.compile(rb'(\{"seq":([0-9]{1,18}),.*),"mac":"([0-9a-f]{32})"\}')
 
 _encode = msgspec.json.Encoder().encode
-_encode_in_ascii = json.JSONEncoder(separators=(",", ":")).encode  # ten times slower
 
 
 class End(NamedTuple):
@@ -40,13 +43,18 @@ class Line(NamedTuple):
 
 
 def record(at: datetime, event: str, fields: Mapping[str, object]) -> bytes:
-    """Return one event as JSON in ASCII, for ``sealed``. ``at`` is UTC; ``fields`` must not hold a secret."""
+    """Return one event as JSON in ASCII, for ``sealed``. ``at`` is UTC; ``fields`` must not hold a secret.
+
+    Values that would make the line too long are shortened.
+    """
     time = at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     members = {"time": time, "event": event, **fields}
+    room = (CHANGE_MAX if event == "change" else LINE_MAX) - _SEAL
     with contextlib.suppress(UnicodeEncodeError):
-        if (line := _encode(members)).isascii():
+        if (line := _encode(members)).isascii() and len(line) <= room:
             return line
-    return _encode_in_ascii(members).encode()
+        members = json.loads(line)
+    return in_ascii(shortened(members, room)).encode()  # ten times slower
 
 
 def sealed(key: AuditKey, end: End, records: Iterable[bytes]) -> list[bytes]:

@@ -83,7 +83,7 @@ from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, H
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed
 
-TEXT_MAX = 2000  # characters of a value
+_LONG_LIST = 50  # items; of a longer list, a line shows only those that differ
 # Leaves have their own lines. The other commands change no settings.
 ROUTINE = (IssueLeaves, IssueHeldLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
 
@@ -163,7 +163,7 @@ def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: Sec
         else:
             is_same = former == present
         if not is_same:
-            changed[name] = [_shown(former), _shown(present)]
+            changed[name] = [_shown(former, present), _shown(present, former)]
     return changed
 
 
@@ -200,7 +200,7 @@ def _ca_subject(command: Command) -> dict[str, Any]:
         case BeginRevocation(stolen=stolen, root_ids=root_ids):
             return {"revoked": str(stolen), "roots": root_ids}
         case AbortChange(reason=reason):
-            return {"reason": reason[:TEXT_MAX]}
+            return {"reason": reason}
         case EndCleanup(root_id=root_id, epoch=epoch):
             return {"root": root_id, "epoch": str(epoch)}
         case _:
@@ -335,9 +335,11 @@ def _authority(state: CAState) -> Mapping[str, object]:
     return {**found, "provider": stored.provider, **json.loads(stored.given), **secrets}
 
 
-def _shown(value: object) -> object:
+def _shown(value: object, other: object) -> object:
     if isinstance(value, Secret | _SealedSetting):
         return REDACTED
-    if isinstance(value, str) and len(value) > TEXT_MAX:
-        return f"{value[:TEXT_MAX]}..."
+    if isinstance(value, tuple) and isinstance(other, tuple) and max(len(value), len(other)) > _LONG_LIST:
+        common = set(map(str, other))  # otherwise the limit of a line could cut off the very change
+        own = tuple(each for each in value if str(each) not in common)
+        return (*own, f"{len(value) - len(own)} unchanged") if len(own) < len(value) else value
     return value
