@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import gzip
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,21 +27,22 @@ def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if not parsed.arguments:
         raise UsageError("no file is given: name the files of one or several servers, rotated ones included")
     keys = _keys(parsed, environ)
-    try:
-        parts = [_verified(Path(name), keys) for name in parsed.arguments]
-    except (OSError, EOFError, ValueError) as exc:
-        raise CommandFailed(f"Nothing was verified: {exc}") from exc
+    parts, unread = _verified(parsed.arguments, keys)
+    if not parts:
+        raise CommandFailed(f"Nothing was verified: {'. '.join(unread)}")
     missing, notes = gaps(parts)
     for part in parts:
         _report(part)
     for note in notes:
         say(f"Note: {note}")
-    for each in missing:
-        complain(f"FAULT: {each}")
+    for each in (*(f"FAULT: {each}" for each in missing), *(f"UNCHECKED: {each}" for each in unread)):
+        complain(each)
     for server, part in last_lines(parts).items():
         say(f"The last line of {server or 'an unknown server'} has the sequence number {part.end.seq} ({part.ended}).")
-    if missing or any(part.faults for part in parts):
+    if any(part.faults for part in parts) or (missing and not unread):
         raise CommandFailed("The audit trail was altered, or a part of it is missing.")
+    if unread:
+        raise CommandFailed("The check is incomplete, because not every file could be read as an audit trail.")
     if any(part.unchecked for part in parts):
         raise CommandFailed(
             "The check is incomplete. Write the present and the former secrets into a file, and name it in "
@@ -73,16 +73,30 @@ def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, AuditKey]:
     return AuditKeys(keyring).by_id()
 
 
-def _verified(path: Path, keys: Mapping[str, AuditKey]) -> Part:
-    from caserver.server.audit.verification import judge  # noqa: PLC0415 - as above
+def _verified(names: Iterable[str], keys: Mapping[str, AuditKey]) -> tuple[list[Part], list[str]]:
+    """Return the results of the files that are trails, and the reason for each other file."""
+    from caserver.server.audit.reading import lines_of  # noqa: PLC0415 - as above
+    from caserver.server.audit.verification import judge  # noqa: PLC0415
 
-    with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as lines:
-        return judge(str(path), lines, keys)
+    parts, unread = [], []
+    for path in map(Path, names):
+        try:
+            part = judge(str(path), lines_of(path), keys)
+        except OSError as exc:
+            unread.append(str(exc))
+            continue
+        if part.first:
+            parts.append(part)
+        else:
+            unread.append(
+                f"{path} has no line of an audit trail: it is empty, of another kind, or was reformatted; "
+                "give the file of audit.file as the server wrote it"
+            )
+    return parts, unread
 
 
 def _report(part: Part) -> None:
-    if part.first:
-        say(f"{part.name}: lines {part.first} to {part.end.seq} of {part.server}, {part.began} to {part.ended}")
+    say(f"{part.name}: lines {part.first} to {part.end.seq} of {part.server}, {part.began} to {part.ended}")
     for note in part.notes:
         say(f"Note: {part.name}: {note}")
     for each in part.unchecked[:_FAULTS_SHOWN]:
@@ -100,7 +114,7 @@ COMMANDS = (
         usage="[-config-file=FILE] FILE...",
         arguments=Kind.READ,
         description="Find added, changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
-        "compressed (*.gz) ones included, in any order. The exit code is 1 if anything is wrong or unchecked.\n\nThe command needs the "
+        "compressed (gzip, xz, bzip2) ones included, in any order. The exit code is 1 if anything is wrong or unchecked.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
         example="caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
         flags=options(*SOURCES[:2]),
