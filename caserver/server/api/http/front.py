@@ -3,7 +3,8 @@
 Step 1 of a leaf: receive the request.
 
 Memory is bounded whatever a client sends: a request is parsed after the former one was answered, a body while a handler
-reads it. Other bytes wait up to a limit; above it, reading pauses. A client that does not read its answer is disconnected.
+reads it. Other bytes wait up to a limit; above it, reading pauses. A long answer leaves in slices, and ``SlowReaders``
+bounds the answers that wait. A client that does not read its answer is disconnected.
 """
 
 from __future__ import annotations
@@ -22,8 +23,11 @@ import structlog
 from caserver.common.environment import Clock, within
 from caserver.common.net import signs_of_life
 from caserver.common.net.listening import Address, Limits, Listening, client_of
+from caserver.common.net.open_connections import client_address
+from caserver.common.net.slow_readers import Parts, SlowReaders, Unsent
 from caserver.errors import CaserverError, InvalidRequest, TooLarge
 from caserver.server.api.http.incoming import Incoming, InvalidHTTP, Request
+from caserver.server.api.http.outgoing import Outgoing
 
 PIECE = 16 << 10  # bytes read from a connection at a time
 AHEAD_MAX = 16 << 10  # bytes that wait to be parsed; above this, reading pauses
@@ -33,6 +37,7 @@ SLOWEST = 256 << 10  # bytes per second that a large body needs
 LINGER_BYTES = 256 << 10
 LINGER_SECONDS = 2.0
 GROUP = 64  # requests that take their steps together
+_SLICES_AT_ONCE = 32  # of one answer, in one turn of the event loop
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _log = structlog.get_logger("caserver.api")
 
@@ -56,6 +61,7 @@ class Front:
         self.idle_seconds = idle_seconds
         self.piece = memoryview(bytearray(PIECE))  # read buffer; its bytes are copied at once
         self.connections: set[Connection] = set()
+        self.unauthenticated = SlowReaders()
         self.ended = asyncio.Event()  # a connection has ended
         self._due: dict[Connection, None] = {}
         self.last_read = 0  # ``id`` of a connection, which must not stay in memory for this
@@ -121,7 +127,9 @@ class Connection(asyncio.BufferedProtocol):
         self._is_blocked = False  # the current request waits for a change
         self._is_full = False  # reading is paused
         self._arrival: asyncio.Future[None] | None = None  # the handler waits for more
-        self._drained: asyncio.Future[None] | None = None  # an answer has not left yet
+        self._is_paused = False  # an answer has not left yet
+        self._outgoing: Outgoing | None = None  # the rest of a long answer
+        self._stuck: Unsent | None = None  # a short answer that has not left
         self._linger: int | None = None  # bytes still to skip before the end; None: the connection goes on
         self._since = 0.0  # when the time of the client began; 0: the client waits for this server
         self._timer: asyncio.TimerHandle | None = None
@@ -171,9 +179,14 @@ class Connection(asyncio.BufferedProtocol):
             return False
         return signs_of_life.OPTION in map(str.strip, self.request.headers.get("connection", "").lower().split(","))
 
+    @property
+    def owner(self) -> str:
+        """The client as limits count it."""
+        return client_address(self.address) or self.client
+
     def send_sign(self, data: bytes) -> None:
         """Send an interim answer to the current request, unless the client has stopped reading."""
-        if self._drained is None and not self.transport.is_closing():
+        if not self._is_paused and not self.transport.is_closing():
             if self._timer is not None and not self._since:  # it would wake the server in vain
                 self._timer.cancel()
                 self._timer = None
@@ -192,7 +205,7 @@ class Connection(asyncio.BufferedProtocol):
 
         Later requests begin in later turns of the event loop, so that a pipelining client does not delay others.
         """
-        if self.request or self._drained is not None or self._linger is not None or self.transport.is_closing():
+        if self.request or self._is_paused or self._linger is not None or self.transport.is_closing():
             return
         try:
             request = self._next()
@@ -285,11 +298,42 @@ class Connection(asyncio.BufferedProtocol):
         self.transport.write(data)
         self._end(is_last=is_last)
 
-    async def send(self, data: bytes) -> None:
-        """Send a part of an answer; return when it has left this process."""
-        self.transport.write(data)
-        if self._drained is not None:
-            await self._drained
+    def answer_in_slices(self, head: bytes, body: Parts, readers: SlowReaders, owner: str, *, is_last: bool) -> None:
+        """Send a long answer as fast as the client reads it, and then continue with the next request."""
+        self._outgoing = Outgoing(Unsent(body, owner, self._abort), readers, is_last=is_last)
+        self._is_blocked = False
+        self.transport.write(head)
+        self._send_slices()
+
+    def _send_slices(self) -> None:
+        outgoing = self._outgoing
+        if outgoing is None or self.transport.is_closing():
+            return
+        for _ in range(_SLICES_AT_ONCE):
+            if self._is_paused or self.transport.is_closing():
+                break
+            if not (data := outgoing.take()):
+                self._release()
+                self._end(is_last=outgoing.is_last)
+                return
+            self.transport.write(data)
+        outgoing.unsent.moved_at = self._loop.time()
+        outgoing.readers.add(outgoing.unsent)
+        if not self._is_paused:
+            self._loop.call_soon(self._send_slices)
+
+    def _release(self) -> None:
+        """Drop the answer that waits."""
+        if self._outgoing is not None:
+            self._outgoing.readers.remove(self._outgoing.unsent)
+        if self._stuck is not None:
+            self.front.unauthenticated.remove(self._stuck)
+        self._outgoing = self._stuck = None
+
+    def _abort(self) -> None:
+        """End the connection at once. Length or chunks tell the client that its answer is incomplete."""
+        self._release()
+        self.transport.abort()
 
     def _end(self, *, is_last: bool) -> None:
         self.request, self.task, self._is_blocked = None, None, False
@@ -302,7 +346,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def hang_up(self) -> None:
         """Close the transport, but only once: after a second ``close``, asyncio cannot abort a TLS connection."""
-        if not self.transport.is_closing():
+        if self._outgoing is not None:
+            self._outgoing.is_last = True
+        elif not self.transport.is_closing():
             self.transport.close()
 
     def _close(self) -> None:
@@ -341,14 +387,20 @@ class Connection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         """Wait until the client reads."""
-        self._drained = self._loop.create_future()
+        self._is_paused = True
         self._await_client()
+        if self._outgoing is None:
+            self._stuck = Unsent((), self.owner, self._abort)
+            self.front.unauthenticated.add(self._stuck)
 
     def resume_writing(self) -> None:
         """Continue: the answer has left."""
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
-        self._drained, self._since = None, 0.0
+        self._is_paused, self._since = False, 0.0
+        if self._stuck is not None:
+            self.front.unauthenticated.remove(self._stuck)
+            self._stuck = None
+        if self._outgoing is not None:  # not now: asyncio fails if the transport is closed during this call
+            self._loop.call_soon(self._send_slices)
         if self.request is None:
             self._await_client()
         self._advance()
@@ -357,6 +409,7 @@ class Connection(asyncio.BufferedProtocol):
         """Cancel the current request."""
         self.front.connections.discard(self)
         self.front.ended.set()
+        self._release()
         self.entrance.listening.left(self)
         if self._timer is not None:
             self._timer.cancel()
@@ -374,7 +427,7 @@ class Connection(asyncio.BufferedProtocol):
             self._timer = None
         elif (remaining := self._since + self.front.idle_seconds - self._loop.time()) > 0:
             self._timer = self._loop.call_later(remaining, self._watch)
-        elif self._drained is None and not self.transport.is_closing():
+        elif not self._is_paused and not self.transport.is_closing():
             self.hang_up()
             self._timer = self._loop.call_later(LINGER_SECONDS, self._watch)
         else:

@@ -9,18 +9,16 @@ request gets a task that runs its handler. An unexpected exception of a handler 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from contextlib import suppress
 from http import HTTPStatus
 
 import structlog
 from msgspec.structs import replace
 
-from caserver.common.environment import within
-from caserver.common.net.open_connections import client_address
+from caserver.common.net.slow_readers import SlowReaders
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, Unavailable
-from caserver.server.acl.permissions import Resource
+from caserver.server.acl.permissions import MANAGEMENT, Caller, Resource
 from caserver.server.api import status
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.freshness import metadata
@@ -29,12 +27,11 @@ from caserver.server.api.http.incoming import Request
 from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.http.pace import Pace
 from caserver.server.api.options import token_of
-from caserver.server.api.route import Admission, Route
+from caserver.server.api.route import BODY_MAX, Admission, Route
 from caserver.server.api.serving.leaf_refusal import refused_leaf
 from caserver.server.api.serving.plan import Plan, plan_of
-from caserver.server.api.serving.responses import Encoder, error_reply, text_reply
+from caserver.server.api.serving.responses import Encoded, Encoder, error_reply, text_reply
 
-PIECE_DEADLINE = 120.0  # seconds for a client to read one piece of a long answer
 _NO_PLAN = Plan()
 # A server whose release the others refuse has an outdated state. It only helps to find that fault.
 _SERVED_WHILE_EXCLUDED = (
@@ -53,6 +50,7 @@ class Responder:
         self._hosts, self._restrictions = hosts, restrictions
         self._pace = Pace(node.clock, rate=rate)
         self._encoder = Encoder(node.clock, restrictions)
+        self._authenticated, self._management = SlowReaders(), SlowReaders()
         self._writes: set[asyncio.Task[None]] = set()  # that outlive their clients
         self._running = 0  # requests without an answer yet
         self._closing: asyncio.Event | None = None  # set when no request runs any more
@@ -100,7 +98,7 @@ class Responder:
         yield
         data = self._encode(request, plan, reply, is_last=is_last)
         yield
-        connection.answer(data, is_last=is_last)
+        self._send(connection, plan, reply, data, is_last=is_last)
 
     def _plan(self, connection: Connection, request: Request, token: Secret | None) -> Plan:
         plan = plan_of(connection, request, token, self._hosts, self._restrictions)
@@ -130,7 +128,7 @@ class Responder:
         try:
             reply = None
             if plan is None:
-                await self._pace.turn(client_address(connection.address) or connection.remote)
+                await self._pace.turn(connection.owner)
                 plan = self._plan(connection, request, token_of(request.query, request.headers))
                 reply = plan.refusal or self._ready(connection, plan)
             reply = reply or await self._run(connection, plan)
@@ -141,10 +139,7 @@ class Responder:
         except Exception:  # noqa: BLE001 an unexpected exception becomes a bare 500 and a traceback in the log
             plan = plan or _NO_PLAN
             reply = _bug(request, plan)
-        if reply.pieces is None:
-            self._answer(connection, request, plan, reply)
-        else:
-            await self._stream(connection, request, plan, reply, reply.pieces)
+        self._answer(connection, request, plan, reply)
 
     async def _run(self, connection: Connection, plan: Plan) -> Reply:
         node, route, call = self._node, plan.route, plan.call(connection)
@@ -159,7 +154,9 @@ class Responder:
                 return reply
             if route.admission is not None:
                 return await self._run_upload(connection, route, call, route.admission)
-            body = await connection.read_body(route.body_max)
+            # Everybody may use a route without a permission, so a large body needs a token there.
+            is_open = route.permission is None and node.gate.is_valid(call.options.token) is False
+            body = await connection.read_body(min(route.body_max, BODY_MAX) if is_open else route.body_max)
             self._outlive(connection)
             return await route.handler(node, replace(call, body=body))
         except CaserverError as exc:
@@ -194,7 +191,7 @@ class Responder:
     def _answer(self, connection: Connection, request: Request, plan: Plan, reply: Reply) -> None:
         is_last = self._end(connection, request, reply)
         if connection.request is request:  # otherwise the client of a write is gone
-            connection.answer(self._encode(request, plan, reply, is_last=is_last), is_last=is_last)
+            self._send(connection, plan, reply, self._encode(request, plan, reply, is_last=is_last), is_last=is_last)
 
     def _end(self, connection: Connection, request: Request, reply: Reply) -> bool:
         """Note that a request has its reply; return whether the connection ends after it."""
@@ -208,25 +205,22 @@ class Responder:
         if self._closing is not None and not self._running:
             self._closing.set()
 
-    def _encode(self, request: Request, plan: Plan, reply: Reply, *, is_last: bool) -> bytes:
+    def _encode(self, request: Request, plan: Plan, reply: Reply, *, is_last: bool) -> Encoded:
         """Count the answer and return its bytes."""
         self._node.requests[plan.path, plan.method, reply.status] += 1
         return self._encoder.encode(request, reply, plan.kind, is_last=is_last)
 
-    async def _stream(
-        self, connection: Connection, request: Request, plan: Plan, reply: Reply, pieces: Sequence[bytes]
-    ) -> None:
-        """Send a body in pieces. It is already compressed, so Accept-Encoding is ignored."""
-        is_last = self._end(connection, request, reply)
-        is_chunked = request.version == "1.1"
-        parts = (b"%x\r\n%b\r\n" % (len(piece), piece) if is_chunked else piece for piece in pieces)
-        try:
-            for part in (self._encode(request, plan, reply, is_last=is_last), *parts):
-                await within(self._node.clock, PIECE_DEADLINE, connection.send(part))
-        except TimeoutError:  # the client stopped reading; abort, so that it cannot take the part for the whole
-            connection.transport.abort()
+    def _send(self, connection: Connection, plan: Plan, reply: Reply, data: Encoded, *, is_last: bool) -> None:
+        """Send an answer. A long one competes for memory only with those of the same kind of caller."""
+        if isinstance(data, bytes):
+            connection.answer(data, is_last=is_last)
             return
-        connection.answer(b"0\r\n\r\n" if is_chunked else b"", is_last=is_last)
+        readers, owner = connection.front.unauthenticated, connection.owner
+        if self._node.gate.is_valid(plan.options.token):
+            readers, (owner, _) = self._authenticated, self._node.gate.names(Caller(plan.options.token))
+        if plan.route is not None and plan.route.permission == MANAGEMENT and reply.status == HTTPStatus.OK:
+            readers = self._management
+        connection.answer_in_slices(*data, readers, owner, is_last=is_last)
 
 
 def _bug(request: Request, plan: Plan) -> Reply:

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from email.utils import format_datetime
 from enum import IntEnum, auto
 from http import HTTPStatus
 
 from caserver.common.environment import Clock
+from caserver.common.net.slow_readers import Parts
 from caserver.errors import CaserverError, ProviderUnavailable, RateLimited
 from caserver.server.api import status
 from caserver.server.api.call import Body, Reply
 from caserver.server.api.http.front import SlowBody
 from caserver.server.api.http.incoming import Request
 from caserver.server.api.http.origin import Restrictions
+from caserver.server.api.http.outgoing import SLICE
 
 PROVIDER_RETRY = 5  # seconds; the server checks an unavailable provider as often
 _TEXT = "text/plain; charset=utf-8"
@@ -22,6 +24,8 @@ _VERSION = "1.1"  # others have no chunks, and close by default
 _NOT_MODIFIED = HTTPStatus.NOT_MODIFIED.value
 _PHRASES = {each.value: each.phrase for each in HTTPStatus}
 _WEIGHT = re.compile(r"[0-9]+(\.[0-9]*)?|\.[0-9]+")
+
+Encoded = bytes | tuple[bytes, Parts]  # a whole answer, or the head and the body of a long one
 
 
 def text_reply(text: str, code: int, headers: Mapping[str, str] | None = None) -> Reply:
@@ -76,10 +80,10 @@ class Encoder:
         self._restrictions = restrictions
         self._second_ends = 0.0  # monotonic
         self._headers: dict[Kind, dict[str, str]] = {}
-        self._shared: dict[tuple[object, ...], bytes] = {}
+        self._shared: dict[tuple[object, ...], Encoded] = {}
 
-    def encode(self, request: Request, reply: Reply, kind: Kind, *, is_last: bool) -> bytes:
-        """Return the answer as it is sent, without its body if the reply is in pieces."""
+    def encode(self, request: Request, reply: Reply, kind: Kind, *, is_last: bool) -> Encoded:
+        """Return the answer as it is sent. A long body is not copied."""
         if (now := self._clock.monotonic()) >= self._second_ends:
             self._begin_second(now)
         accepted = request.headers.get("accept-encoding")
@@ -103,7 +107,7 @@ class Encoder:
             headers["Date"] = format_datetime(moment, usegmt=True)
 
 
-def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip: bool, is_last: bool) -> bytes:
+def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip: bool, is_last: bool) -> Encoded:
     if (tag := reply.headers.get("ETag")) and tag == request.headers.get("if-none-match"):
         reply = Reply(headers=reply.headers, status=_NOT_MODIFIED)
     fields = {**reply.headers, **headers}
@@ -121,10 +125,17 @@ def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip:
         fields["Content-Length"] = str(len(body) if reply.pieces is None else sum(map(len, reply.pieces)))
     else:
         fields["Transfer-Encoding"] = "chunked"
-    if is_last:
-        fields["Connection"] = "close"
-    elif request.version != _VERSION:
-        fields["Connection"] = "keep-alive"
+    if is_last or request.version != _VERSION:
+        fields["Connection"] = "close" if is_last else "keep-alive"
     lines = "\r\n".join(map(": ".join, fields.items()))
     head = f"HTTP/{request.version} {reply.status} {_PHRASES[reply.status]}\r\n{lines}\r\n\r\n"
-    return head.encode("utf-8", "surrogateescape") + (b"" if request.method == "HEAD" else body)
+    data = head.encode("utf-8", "surrogateescape")
+    if request.method == "HEAD":
+        return data
+    if reply.pieces is not None:
+        return data, _in_chunks(reply.pieces) if request.version == _VERSION else tuple(reply.pieces)
+    return data + body if len(body) <= SLICE else (data, (body,))
+
+
+def _in_chunks(pieces: Sequence[bytes]) -> Parts:
+    return (*(part for each in pieces if each for part in (b"%x\r\n" % len(each), each, b"\r\n")), b"0\r\n\r\n")
