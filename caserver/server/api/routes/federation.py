@@ -51,10 +51,18 @@ FEDERATION_ROUTES: tuple[Route, ...] = (
         ChangePartner,
         answer=PartnerResult,
         takes=PartnerChange,
+        body_max=LARGE_BODY_MAX,
         variable="domain",
     ),
     _write("DELETE", "partner/", federation.delete_partner, ChangePartner, answer=PartnerResult, variable="domain"),
-    Route("POST", bundle_list.PATH, federation.read_bundles, answer=bundle_list.BundleList, takes=BundlesRequest),
+    Route(
+        "POST",
+        bundle_list.PATH,
+        federation.read_bundles,
+        answer=bundle_list.BundleList,
+        takes=BundlesRequest,
+        body_max=LARGE_BODY_MAX,
+    ),
     Route("GET", offers.PATH, federation.get_offer, answer=offers.SignedOffer, parameters=_OFFER),
 )
 
