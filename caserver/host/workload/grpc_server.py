@@ -24,6 +24,7 @@ from h2.exceptions import ProtocolError
 
 from caserver.client.spiffe_messages import BUNDLES_PATH, JWT_BUNDLES_PATH, JWT_SVID_PATH, SVID_PATH, VALIDATE_PATH
 from caserver.common.net.listening import Limits, Listening
+from caserver.common.net.slow_readers import SlowReaders, Unsent
 from caserver.common.net.throttle import Throttle
 from caserver.common.net.unix_socket import user_of
 from caserver.errors import CaserverError, InvalidRequest, PermissionDenied, Unavailable
@@ -75,6 +76,7 @@ class Server:
         if tokens is not None:
             self.methods |= {JWT_SVID_PATH: partial(jwt_svids, tokens), VALIDATE_PATH: partial(validate, tokens.clock)}
         self.connections = set[_Connection]()
+        self.readers = SlowReaders()
         self._throttle = Throttle()
 
     def count_calls(self, user: int) -> int:
@@ -101,6 +103,11 @@ async def serve(source: Source, served: ServedSocket, tokens: Tokens | None = No
     server = Server(source, served, tokens)
     await server.listening.start()
     return server
+
+
+def _framed(answer: Any) -> bytes:
+    data: bytes = answer.SerializeToString()
+    return _PREFIX.pack(False, len(data)) + data
 
 
 class _Call:
@@ -232,8 +239,10 @@ class _Connection(H2Protocol, AbstractHandler):
         try:
             async with aclosing(self._answers(headers, call)) as answers:
                 async for answer in answers:
-                    data = answer.SerializeToString()
-                    await stream.send_data(_PREFIX.pack(False, len(data)) + data)
+                    unsent = Unsent((_framed(answer),), f"user {self.caller.user}", self.transport.abort)
+                    del answer  # with the bundles of partners it has megabytes, and only ``unsent`` is counted
+                    await self._send(stream, unsent)
+                    del unsent
                     self._server.listening.request_began(self, valid_token=True)  # it has an identity
         except tuple(_STATUSES) as exc:
             status, text = _STATUSES[type(exc)], exc.detail
@@ -242,6 +251,13 @@ class _Connection(H2Protocol, AbstractHandler):
         await stream.send_headers(trailers, end_stream=True)
         if stream.closable:  # the client has not ended its requests
             stream.reset_nowait()
+
+    async def _send(self, stream: Stream, unsent: Unsent) -> None:
+        self._server.readers.add(unsent)
+        try:
+            await stream.send_data(unsent.parts[0])
+        finally:
+            self._server.readers.remove(unsent)
 
     def _answers(self, headers: Mapping[str, str], call: _Call) -> _Answers:
         if self._server.count_calls(self.caller.user) > CALLS_MAX:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import ExitStack
+from hashlib import sha256
 from ssl import PEM_cert_to_DER_cert
 from typing import Any
 
@@ -62,7 +63,7 @@ class Subscription:
         self._is_refused = False  # the last answer
         self.backoff = Backoff(*RETRY)
         self._error = ""  # of the last refusal
-        self._sent: list[Any] | None = None
+        self._sent: list[bytes] | None = None  # hashes of the secrets
 
     def receive(self, request: Any) -> bool:
         """Take a request; return whether it needs an answer."""
@@ -101,9 +102,9 @@ class Subscription:
             names = [name for name in names if _names_roots(name, granted)]
         if not names:
             raise Unavailable("the workload agent has no certificate for the caller yet")
-        secrets = [self._secret(name, granted, "") for name in names]
+        hashes = [sha256(self._secret(name, granted, "").SerializeToString()).digest() for name in names]
         self._stream.serve(granted.services)
-        if secrets == self._sent:
+        if hashes == self._sent:
             return None
         is_taken = self._mark and not (self._stream.is_rejected or self._stream.is_waiting)
         if self._clock and not is_taken:  # Envoy may have the hash of a secret that it has refused
@@ -112,7 +113,7 @@ class Subscription:
         leaves = (_leaf(name, granted) for name in names if not _names_roots(name, granted))
         has_roots = not {ROOTS, ALL_ROOTS, _roots_name(granted)}.isdisjoint(names)
         self._stream.send(Message(tuple(leaves), granted.bundle if has_roots else None))
-        self._sent, self._answers = secrets, self._answers + 1
+        self._sent, self._answers = hashes, self._answers + 1
         self._nonce, self._is_refused = str(self._answers), False
         return DiscoveryResponse(
             version_info=str(granted.version),
@@ -156,8 +157,9 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
                 changed.cancel()
             granted = caller.granted(needs_leaf=False)
             changed = asyncio.ensure_future(caller.source.changed(granted.version))
-            if (answer := subscription.answer(granted)) is not None:
-                yield answer
+            answers = [subscription.answer(granted)]
+            if answers[0] is not None:
+                yield answers.pop()  # the stream must not keep it, because it can have megabytes
     finally:
         ending.close()
         asked.cancel()
@@ -172,9 +174,9 @@ async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Async
     # It ends at once, so it is no client to wait for, and acknowledges nothing.
     subscription = Subscription(caller.user, Stream(lambda: None))
     subscription.receive(request)
-    answer = subscription.answer(granted)
-    answer.nonce = ""
-    yield answer
+    answers = [subscription.answer(granted)]
+    answers[0].nonce = ""
+    yield answers.pop()
 
 
 def _leaf(name: str, granted: Granted) -> Leaf:

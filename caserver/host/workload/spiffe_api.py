@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import binascii
 from collections.abc import AsyncGenerator, Callable, Mapping
+from hashlib import sha256
 from typing import Any
 
 from caserver.client.leaf import Leaf, TrustBundle
@@ -37,14 +38,15 @@ async def follow(
     with caller.streams.opened() as stream:
         while True:
             granted = caller.granted(needs_leaf=answer is x509_svids)
-            message = answer(granted)
+            messages = [answer(granted)]  # a stream keeps only the hash, because a message can have megabytes
+            digest = sha256(messages[0].SerializeToString(deterministic=True)).digest()
             if answer in (x509_svids, x509_bundles):
                 stream.serve(granted.services)
-            if message != last:  # clients build new TLS contexts for each message
+            if digest != last:  # clients build new TLS contexts for each message
                 stream.send(Message(granted.leaves if answer is x509_svids else (), granted.bundle))
-                yield message
+                yield messages.pop()
                 stream.take()  # this API has no acknowledgement, but sending waits for a client that does not read
-            last = message
+            last, messages = digest, []
             await caller.source.changed(granted.version)
 
 

@@ -1,0 +1,30 @@
+"""Calls that do not read their answers hold a bounded amount of the agent's memory."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+from caserver.client.model.bundles import Partner
+from caserver.client.spiffe_messages import BUNDLES_PATH
+from tests.contract.host.workload.grpc_server_test import HEADER, ME, path, serving  # noqa: F401 - a fixture
+from tests.testkit.doubles.identities import Host
+from tests.testkit.traffic.grpc_client import RawClient
+
+SIZE = 1 << 20
+
+
+async def test_calls_that_wait_for_the_same_bundles_share_them(path):  # noqa: F811
+    host = Host("web")
+    host.federate({"eu.example": Partner(("web",), (bytes(SIZE),))})
+    async with serving(path, host, {"web": ME}):
+        with RawClient(path) as slow, RawClient(path) as honest:
+            tracemalloc.start()
+            try:
+                for _ in range(40):
+                    await slow.begin(BUNDLES_PATH, HEADER)
+                assert len(await honest.message(await honest.begin(BUNDLES_PATH, HEADER))) > SIZE
+                held, _ = tracemalloc.get_traced_memory()
+            finally:
+                tracemalloc.stop()
+
+    assert held < 8 * SIZE
