@@ -14,6 +14,7 @@ from scripts.benchmarks import (
     compare,
     fleet,
     flood,
+    grants,
     growth,
     hosts,
     overload,
@@ -56,6 +57,7 @@ def parse() -> argparse.Namespace:
     flood_options = add("flood", flood, seconds=5)
     flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")
     add("hosts", hosts).add_argument("--hosts", type=int, action="append", help="repeatable; default 1000 to 100000")
+    add("grants", grants)
     growth_options = add("growth", growth)
     growth_options.add_argument("--most", type=int, default=1_000_000, help="skip larger sizes (default 1000000)")
     growth_options.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")

@@ -40,6 +40,7 @@ from caserver.server.node.receipts import Receipts
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, passed
+from caserver.server.state.machine.claims import NO_GRANTS, changed_services, grants_of
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.denial import denial
 from caserver.server.state.views.leaf_contents import OUTDATED, revision_for
@@ -477,9 +478,14 @@ class LeafCache:
 
     async def _follow_epoch(self) -> None:
         seen = _epoch_and_grants(self._log.state, self._log.leadership)
+        rules, grants = None, NO_GRANTS
         while True:
-            self._window = self._receipts.window(self._log.state)
-            for entry in list(self._entries.values()):
+            state = self._log.state
+            self._window = self._receipts.window(state)
+            present = state.ca_epoch, state.roots_index
+            services = changed_services(grants, grants_of(state)) if rules == present else None
+            rules, grants = present, grants_of(state)
+            for entry in filter(None, map(self._entries.get, [*self._entries] if services is None else services)):
                 is_wanted = entry.readers or entry.service not in self._spare
                 if is_wanted and entry.held is not None and not self._is_current(entry.held):
                     self._renew_within_window(entry)

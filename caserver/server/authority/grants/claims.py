@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+from immutables import Map
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -14,13 +15,22 @@ from caserver.pki.certificates import format_time
 from caserver.pki.dns_names import template_of
 from caserver.pki.granted_names import is_address, read_address, read_dns_name
 from caserver.server.operations.grants import Names
-from caserver.server.state.machine.claims import Owned, all_claims, grants_of
+from caserver.server.state.machine.claims import (
+    FREED,
+    GRANTED,
+    NO_GRANT,
+    NO_GRANTS,
+    Owned,
+    all_claims,
+    grants_of,
+    host_claims,
+)
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.grants_apply import other_owners, with_ended
 from caserver.server.state.stored.login import Claim, Host
 from caserver.server.state.stored.model import CAState, FreedName
 from caserver.server.state.views.hosts import host_title
-from caserver.server.state.views.leaf_contents import NameRules, omitted_claims
+from caserver.server.state.views.leaf_contents import NameRules
 
 NAMES_MAX = 8  # of one owner; every handshake carries them
 _LISTED_MAX = 10  # names in a message
@@ -76,17 +86,37 @@ def omitted_names(state: CAState) -> list[str]:
 
 
 class Omissions:
-    """Reports granted names that leaves lack. It reads all names once after each change."""
+    """Reports granted names that leaves lack. After a change of some grants, it reads only those."""
 
     def __init__(self) -> None:
-        self._seen, self._count = (0, 0), 0
+        self._version = (0, 0)
+        self._rules: NameRules | None = None
+        self._services, self._of_services = NO_GRANTS.services, 0  # the table that was counted, and the count
+        self._hosts: object = None  # the same for hosts
+        self._of_hosts = 0
 
     def problems(self, state: CAState) -> list[tuple[str, str]]:
         """Return code and reason, without the names: everybody may read it."""
-        if (version := (state.roots_index, grants_of(state).index)) != self._seen:
-            self._seen, self._count = version, len(omitted_claims(state))
-        reason = f"LeafDNSNames or Name Constraints keep {self._count} of the granted names out of leaves"
-        return [("NamesOmitted", reason)] if self._count else []
+        if not state.grants:
+            return []
+        if (version := (state.roots_index, state.grants.index)) != self._version:
+            self._count(state, NameRules.in_force(state))
+            self._version = version
+        count = self._of_services + self._of_hosts
+        reason = f"LeafDNSNames or Name Constraints keep {count} of the granted names out of leaves"
+        return [("NamesOmitted", reason)] if count else []
+
+    def _count(self, state: CAState, rules: NameRules) -> None:
+        if rules != self._rules:
+            self._rules, self._services, self._of_services, self._hosts = rules, NO_GRANTS.services, 0, None
+        services = grants_of(state).services
+        changed = GRANTED.changed_keys(self._services, services)
+        for service in {*self._services, *services} if changed is None else changed:
+            for sign, table in ((-1, self._services), (1, services)):
+                self._of_services += sign * sum(bool(rules.fault(each)) for each in table.get(service, NO_GRANT).claims)
+        self._services = services
+        if (hosts := state.acl.lookup.claimed) is not self._hosts:
+            self._hosts, self._of_hosts = hosts, sum(bool(rules.fault(each)) for each, _ in host_claims(state))
 
 
 def template_warnings(state: CAState, new_domains: Collection[str], now: int) -> Iterator[str]:
@@ -153,11 +183,11 @@ def _check(state: CAState, claims: Sequence[Claim], former: Sequence[Claim], hos
             raise Conflict(f"{use}; wait, or {_SHARE}")
 
 
-def _earlier_use(state: CAState, freed: Mapping[tuple[str, str], FreedName], claim: Claim, now: int) -> str:
+def _earlier_use(state: CAState, freed: Map[tuple[str, str], FreedName], claim: Claim, now: int) -> str:
     """Say which other service may still have a name, from a former grant or template; empty if none does."""
     label, _, domain = claim.name.partition(".")
-    names = claim.name, template_of(domain)
-    for service, each in ((service or label, each) for (name, service), each in freed.items() if name in names):
+    keys = sorted((*FREED.find(freed, claim.name), *FREED.find(freed, template_of(domain))))
+    for service, each in ((service or label, freed[name, service]) for name, service in keys):
         if service != claim.service and (until := _in_use_until(state, service, each, now)) > now:
             return f"leaves of the service {service} may have {claim.name} until {format_time(until)}"
     return ""

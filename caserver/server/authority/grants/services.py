@@ -28,6 +28,7 @@ from caserver.server.state.views.reissue import renew_window
 
 SERVICES_MAX = 5000  # with a grant
 _NOTICE = 25  # seconds until an agent reads the roots again, which announce the change
+_RECOUNT = 50  # the leaves are counted again when their number has changed by this part
 _LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS = 45, 10  # percent of its life that a leaf has left at its renewal, at least
 
 _Request = ChangeGrant | RenewLeaves
@@ -43,6 +44,7 @@ class ServiceGrants:
         self._pod_leaves = pod_leaves
         self._clock = clock
         self._guard = guard
+        self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, live leaves then, and the result
 
     async def change(self, write: Write, request: _Request) -> GrantChanged:
         """Plan or make a change; a retry has no second effect."""
@@ -68,8 +70,19 @@ class ServiceGrants:
             raise DecideAgain("other requests changed the same grant several times; try again")
         return GrantChanged(result.index, grant, effects, warnings)
 
+    def _window(self, state: CAState) -> float:
+        """Return the seconds over which leaves are replaced. To count them reads every receipt, so a series of grants shares it."""
+        occasion, live = (
+            (state.roots_index, epoch_seconds(self._clock) // 60),
+            sum(each.live_leaves for each in state.roots),
+        )
+        counted_for, live_then, leaves = self._counted
+        if occasion != counted_for or abs(live - live_then) * _RECOUNT > live_then:
+            self._counted = occasion, live, (leaves := self._reissued(state))
+        return renew_window(state, leaves)
+
     def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
-        within, longest = ceil(renew_window(state, self._reissued(state))) + _NOTICE, settings_of(state).leaf_ttl
+        within, longest = ceil(self._window(state)) + _NOTICE, settings_of(state).leaf_ttl
         yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
         pods = [each for each in self._pod_leaves(state) if each.service == service]
         yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()

@@ -4,18 +4,35 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from caserver.server.state.machine.indexes import NameIndex
 from caserver.server.state.stored.login import Claim, Host
-from caserver.server.state.stored.model import CAState, Grants, ServiceGrant
+from caserver.server.state.stored.model import CAState, FreedName, Grants, ServiceGrant
 
 NO_GRANTS, NO_GRANT = Grants(), ServiceGrant()
 Owned = tuple[Claim, Host | None]  # None: all holders of the service get the name
+GRANTED = NameIndex[str, ServiceGrant](lambda _, grant: (each.name for each in grant.claims))  # ``Grants.services``
+FREED = NameIndex[tuple[str, str], FreedName](lambda key, _: key[:1])  # ``Grants.freed``
 
 
 def all_claims(state: CAState) -> Iterator[Owned]:
     """Yield every granted name, in any order."""
     yield from ((claim, None) for grant in grants_of(state).services.values() for claim in grant.claims)
+    yield from host_claims(state)
+
+
+def host_claims(state: CAState) -> Iterator[Owned]:
+    """Yield the names that are granted to hosts, in any order."""
     hosts = state.acl.hosts_in({key for group in state.acl.lookup.claimed.values() for key in group})
     yield from ((claim, host) for host in hosts for claim in host.claims or ())
+
+
+def changed_services(before: Grants, after: Grants) -> set[str] | None:
+    """Return the services whose grant was changed, or whose holders were told to take new keys; None if any may be."""
+    if (granted := GRANTED.changed_keys(before.services, after.services)) is None:
+        return None
+    old, new = before.renewals, after.renewals
+    renewed = () if old is new else (each for each in {*old, *new} if old.get(each) != new.get(each))
+    return {*granted, *renewed}
 
 
 def grants_of(state: CAState) -> Grants:

@@ -13,7 +13,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.pki.dns_names import template_of
-from caserver.server.state.machine.claims import NO_GRANT, Owned, all_claims, grants_of
+from caserver.server.state.machine.claims import FREED, GRANTED, NO_GRANT, Owned, all_claims, grants_of
 from caserver.server.state.machine.ledger import without
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.machine.restore_inputs import RestoreInputs
@@ -32,9 +32,10 @@ Step = tuple[CAState, Result]
 def other_owners(state: CAState, claims: Collection[Claim], host_id: str) -> Iterator[Owned]:
     """Yield the claims of other hosts and services to these names, in any order. ``host_id`` is empty for a service."""
     names, own = {each.name for each in claims}, () if host_id else {each.service for each in claims}
-    for grant in grants_of(state).services.values() if names else ():
-        yield from ((each, None) for each in grant.claims if each.name in names and each.service not in own)
+    services = grants_of(state).services
     for name in names:
+        for grant in map(services.__getitem__, GRANTED.find(services, name)):
+            yield from ((each, None) for each in grant.claims if each.name == name and each.service not in own)
         for host in state.acl.hosts_in(state.acl.lookup.claimed.get(name, {})):
             yield from ((each, host) for each in host.claims or () if each.name == name and host.id != host_id)
 
@@ -55,7 +56,7 @@ def set_service_grant(state: CAState, command: SetServiceGrant) -> Step:
     services = grants.services.set(command.service, grant)
     changed = with_ended(state, {*former.claims} - {*grant.claims}, state.next_index)
     kept = services.delete(command.service) if grant == NO_GRANT else services
-    return _applied(state, replace(changed, services=kept), command)
+    return _applied(state, replace(changed, services=GRANTED.follow(grants.services, kept, [command.service])), command)
 
 
 def renew_service(state: CAState, command: RenewService) -> Step:
@@ -89,7 +90,9 @@ def without_expired_names(state: CAState, now: int) -> CAState:
     """Forget the freed names that no valid leaf has."""
     grants = grants_of(state)
     over = [key for key, each in grants.freed.items() if each.until < now]
-    return replace(state, grants=replace(grants, freed=without(grants.freed, over))) if over else state
+    if not over:
+        return state
+    return replace(state, grants=replace(grants, freed=FREED.follow(grants.freed, without(grants.freed, over), over)))
 
 
 class _PresentNames:
@@ -162,7 +165,9 @@ def with_ended(state: CAState, ended: Iterable[Claim], index: Index) -> Grants:
     """Return the grants after a change in which some claims end."""
     grants = grants_of(state)
     freed = FreedName(index, max((root.leaf_not_after_max for root in state.roots), default=0))
-    return replace(grants, freed=grants.freed.update({(each.name, each.service): freed for each in ended}), index=index)
+    rows = {(each.name, each.service): freed for each in ended}
+    table = FREED.follow(grants.freed, grants.freed.update(rows), rows) if rows else grants.freed
+    return replace(grants, freed=table, index=index)
 
 
 def _latest(renewals: Map[str, int]) -> Map[str, int]:

@@ -145,7 +145,7 @@ def _own_part(state: CAState, service: str, host_id: str) -> _OwnPart:
     return _decided(NameRules.in_force(state), claims, record.ttl, renewed)
 
 
-@lru_cache(4096)
+@lru_cache(8192)  # more than the services that can have a grant
 def _decided(rules: NameRules, claims: tuple[Claim, ...], ttl: int, renewed: int) -> _OwnPart:
     """Leave out names against the rules, which a restore can cause: one such name would make the whole leaf invalid."""
     usable = sorted({each.name for each in claims if not rules.fault(each)})
