@@ -134,3 +134,19 @@ def test_the_trail_of_a_single_server_is_verified_with_its_generated_secret(tmp_
         verified = run_cli("audit", "verify", f"-config-file={node.config_file}", str(trail(node)))
 
     assert verified.returncode == 0, verified.stderr
+
+
+def test_doctor_names_a_follower_that_cannot_write_its_trail_and_refusals_do_not_wait(tmp_path: Path) -> None:
+    with audited(Cluster(tmp_path), required=True) as cluster:
+        full, *good = cluster.nodes
+        full.extra = ["-hcl", 'audit { file = "/dev/full", required = true }']
+        cluster.start_ready()
+        assert good[0].put(f"/v1/operator/raft/transfer-leader?id={good[0].name}").status == 200
+
+        for node in cluster:
+            report = run_cli("connect", "ca", "doctor", f"-http-addr={node.url}")
+            named = "" if node is full else f"on {full.name}: "
+            assert (report.returncode, report.stdout.count("AuditFailed")) == (1, 1), report.stdout
+            assert f"AuditFailed: {named}the audit trail is not written" in report.stdout
+            refused = node.request("PUT", "/v1/connect/ca/sign", {"CSR": "none"})
+            assert refused.status == 400, refused.text

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import structlog
@@ -25,6 +25,7 @@ from caserver.server.operations.cluster import (
     ServerStatus,
     TransferLeadership,
 )
+from caserver.server.operations.health import ProblemsRead, ReadProblems
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
 from caserver.server.raft.status import PeerStatus, RaftStatus
@@ -48,10 +49,12 @@ class ClusterServers:
         problems: Callable[[], tuple[tuple[str, str], ...]],
         certificates: Callable[[], Sequence[Expiry]],
         record: Callable[[Mapping[str, object]], None] = lambda _: None,
+        degraded: Callable[[], Iterable[tuple[str, str]]] | None = None,
     ) -> None:
         """``problems`` returns code and reason of everything that degrades the CA here.
 
         ``certificates`` returns the expiry of this server's HTTPS certificate. ``record`` writes to the audit trail.
+        ``degraded`` returns all problems of this server, if there are more than ``problems``.
         """
         self._log = log
         self._raft = raft
@@ -59,7 +62,12 @@ class ClusterServers:
         self._problems = problems
         self._certificates = certificates
         self._record = record
-        self.handlers: Handlers = {ReadServers: self._read, ReadCertificates: self._read_certificates}
+        self._degraded = degraded or problems
+        self.handlers: Handlers = {
+            ReadServers: self._read,
+            ReadCertificates: self._read_certificates,
+            ReadProblems: self._read_problems,
+        }
         # Raft makes these changes, not a command. So nothing may wait between the start of a decision and its call of Raft.
         self.write_handlers: WriteHandlers = {
             TransferLeadership: lambda write, request: write.each_time(partial(self._transfer, request)),
@@ -79,6 +87,9 @@ class ClusterServers:
 
     async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
         return ForecastRead(tuple(self._certificates()))
+
+    async def _read_problems(self, _caller: Caller, _request: ReadProblems) -> ProblemsRead:
+        return ProblemsRead(tuple(self._degraded()))
 
     async def _add(self, request: AddPeer, _attempt: Attempt) -> PeersChanged:
         leadership, address = self._log.leadership, ServerAddress(request.host, request.port)

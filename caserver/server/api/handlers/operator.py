@@ -40,8 +40,10 @@ from caserver.server.operations.cluster import (
     ReadServers,
     RemovePeer,
     ServersRead,
+    ServerStatus,
     TransferLeadership,
 )
+from caserver.server.operations.health import ReadProblems
 from caserver.server.state.log import is_removed
 from caserver.server.state.views.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
 from caserver.server.state.views.partner_views import lacking_authority
@@ -171,18 +173,34 @@ async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
     followers = [
         each.name for each in found.servers if each.healthy and not each.leader and each.name != node.node_name
     ]
-    local = await asyncio.gather(*(ask(node, name) for ask in (_backup_problems, _key_problems) for name in followers))
-    found = replace(found, problems=sum(local, found.problems))
+    others = [each for each in found.servers if each.connected and each.name != node.node_name]
+    local = await asyncio.gather(
+        *(_key_problems(node, name) for name in followers), *(_problems(node, each, found) for each in others)
+    )
+    found = replace(found, problems=tuple(dict.fromkeys(sum(local, found.problems))))
     code = HTTPStatus.OK if are_healthy(found) else HTTPStatus.TOO_MANY_REQUESTS
     return json_reply(node, call, Health.of(found, node.cluster), status=code)
 
 
-async def _backup_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:
-    """Ask another server about its backups. It cannot answer at cluster level 1."""
+async def _problems(node: NodeView, server: ServerStatus, known: ServersRead) -> tuple[tuple[str, str], ...]:
+    """Ask another server for the problems that the leader has not named. Each reason names the server.
+
+    Below cluster level 4, it tells only those of its backups. One that does not answer shows in the list of servers.
+    """
+    name, caller = server.name, Caller(source=node.node_name)
     try:
-        return (await node.leader.ask(server, Caller(source=node.node_name), ReadBackups())).problems
+        if node.log.state.level >= ReadProblems.operation.level:
+            found = (await node.leader.ask(name, caller, ReadProblems())).problems
+        else:
+            found = (await node.leader.ask(name, caller, ReadBackups())).problems
     except CaserverError:
         return ()
+    covered = {"ServerUnreachable", *(code for code, _ in known.problems if server.leader)}
+    return tuple(
+        (code, reason if re.search(rf"(^|\s){re.escape(name)}\s", reason) else f"on {name}: {reason}")
+        for code, reason in found
+        if code not in covered and (code, reason) not in known.problems
+    )
 
 
 async def _key_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:

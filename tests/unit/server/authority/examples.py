@@ -23,7 +23,7 @@ from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.token_key import TokenKey
 from caserver.server.node.to_leader import NoPeers
-from caserver.server.operations import acl, ca, cluster, federation, grants, jwts, login, pods, receipts
+from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, pods, receipts
 from caserver.server.operations.request import Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.state.machine.codec import encode_state
@@ -241,6 +241,7 @@ _SIMPLE = (
     cluster.ReadIndex(),
     cluster.ReadServers(),
     cluster.ReadBackups(),
+    health.ReadProblems(),
     cluster.ReadAudit(1),
     cluster.CheckKey("consul"),
     cluster.AdmitRestore(),

@@ -10,7 +10,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
-from caserver.server.operations import acl, ca, cluster, federation, grants, jwts, login, receipts
+from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, receipts
 from caserver.server.operations.ca import SignLeaves
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
@@ -103,6 +103,7 @@ REQUESTS: list[Request[Any]] = [
     cluster.ReadAudit(8),
     cluster.FinishUpgrade(),
     cluster.ReadBackups(),
+    health.ReadProblems(),
     cluster.CheckKey("pkcs11", "label", b"public key"),
     acl.OfferACLMode(False, SECRET, b"h" * 32),
     acl.ChangeACLMode(True, "deny"),
@@ -148,6 +149,7 @@ ANSWERS: list[Answer] = [
     cluster.UpgradeFinished(2, 12),
     cluster.ServersRead((SERVER,)),
     cluster.KeyChecked("n2 cannot sign", signs_today=False, may_lead=True),
+    health.ProblemsRead((("AuditFailed", "the disk is full"),)),
     cluster.BackupsRead((("BackupOverdue", "the disk is full"),)),
     cluster.LeadershipMoved("n2"),
     cluster.PeersChanged(("n1", "n2"), "n3 catches up"),
