@@ -17,12 +17,14 @@ from http import HTTPStatus
 from statistics import median
 
 import structlog
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
+from caserver.pki.csr import sign_csr
 from caserver.server.state.stored.commands import SetServiceGrant
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import ServiceGrant
 from tests.contract.world import World, running
-from tests.features.grants.api_test import nameless
 from tests.testkit.doubles.fakes import settle
 
 SIZES = (499, 4999)  # the measured service is one more
@@ -46,7 +48,10 @@ async def _measure() -> dict[str, dict[int, list[float]]]:
         for size, world in worlds.items():
             await _fill(world, size)
         gc.freeze()
-        path, csr = "/v1/connect/ca/service/web", nameless()
+        path, csr = (
+            "/v1/connect/ca/service/web",
+            sign_csr(x509.CertificateSigningRequestBuilder(x509.Name([])), ec.generate_private_key(ec.SECP256R1())),
+        )
         for number in range(ROUNDS):
             for name, method, target, body in (
                 ("set", "PUT", path, {"DNSNames": [f"a{number}.example.org"]}),
