@@ -426,7 +426,8 @@ FORMAT = (
 )
 OUT = Flag(
     "out",
-    "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is.",
+    "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is. It replaces a "
+    "former join string, an ended token, or one with the same description and permissions; anything else becomes FILE.kept-1.",
     kind=Kind.WRITE,
 )
 _TOKEN_ID = (
@@ -555,7 +556,13 @@ COMMANDS = (
         OUT,
         *FORMAT,
     ),
-    acl_command("token delete", "Delete a token.", "token delete -id=b6b85", _delete_token, *_TOKEN_ID),
+    acl_command(
+        "token delete",
+        "Delete a token. An unknown ID is only a warning, so you can repeat the command.",
+        "token delete -id=b6b85",
+        _delete_token,
+        *_TOKEN_ID,
+    ),
     acl_command("token list", "List the tokens without their secrets.", "token list", _list_tokens, *FORMAT),
     acl_command(
         "token read",

@@ -246,7 +246,11 @@ COMMANDS = (
         flags=api_flags(
             Flag("method", "Auth method that accepts the JWT.", kind=Kind.WORD),
             Flag("bearer-token-file", "File with the JWT.", kind=Kind.READ),
-            Flag("token-sink-file", "File for the token. It is replaced, with mode 0600.", kind=Kind.WRITE),
+            Flag(
+                "token-sink-file",
+                "File for the token, with mode 0600. It replaces that of a former login; anything else becomes FILE.kept-1.",
+                kind=Kind.WRITE,
+            ),
             Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES, kind=Kind.TEXT),
             Flag("type", "Ignored. The auth method decides.", kind=Kind.WORD),
         ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 import stat
@@ -25,6 +26,8 @@ def warn_of_file(text: str) -> None:
 @contextmanager
 def output_file(path: Path, is_own: IsOwn, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Open a file that replaces ``path`` when the block ends. /dev/stdout, a device or a pipe gets the output instead."""
+    if path.is_dir() and not path.is_symlink():  # before a command changes anything
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
     if not is_stream(path):
         with replacing(path, mode=mode, is_own=is_own, tell=warn_of_file) as file:
             yield file

@@ -195,7 +195,8 @@ COMMANDS = (
         usage="[options] FILE",
         arguments=Kind.WRITE,
         description="Save a snapshot of the whole state. It contains roots, configuration, ledger, tokens and policies, and "
-        "is verified before FILE appears. If ACLs are enabled, the command needs a management token.\n\n"
+        "is verified before FILE appears. If ACLs are enabled, the command needs a management token. It replaces a former "
+        "snapshot of caserver; any other FILE becomes FILE.kept-1.\n\n"
         "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
         "the snapshot is useless.",
         example="caserver snapshot save backup.snap",

@@ -183,16 +183,12 @@ def test_a_package_signs_in_an_hsm_from_within_the_sandbox_of_its_unit(built, ho
     host.run(f"apt-get install -y ./{file.name}; caserver init -out=cluster ca1={host.address}")
     host.run("caserver install cluster/ca1; . cluster/admin.env")
     (settings,) = re.findall(r"(?s)```hcl\n(.+?) *```", section("guides/hsm.md#move-to-the-hsm"))
-    allowed = re.findall(
-        r"`((?:ReadWritePaths|SupplementaryGroups)=.+?)`", section("reference/pkcs11.md#under-systemd")
-    )
     host.path("/etc/caserver/conf.d/hsm.hcl").write_text(settings)
     host.run(
         "install -d -m 2770 -g softhsm /var/lib/softhsm /var/lib/softhsm/tokens; "
         "setpriv --reuid=caserver --groups=softhsm softhsm2-util --init-token --free --label mesh --pin 4711 --so-pin 4712; "
-        "echo 4711 | install -o caserver -m 0400 /dev/stdin /etc/caserver/pin; mkdir /etc/systemd/system/caserver.service.d; "
-        f"printf '%s\\n' '[Service]' {' '.join(allowed)} > /etc/systemd/system/caserver.service.d/override.conf; "
-        "systemctl daemon-reload; systemctl restart caserver"
+        "echo 4711 | install -o caserver -m 0400 /dev/stdin /etc/caserver/pin; "
+        "caserver install /etc/caserver; systemctl restart caserver"
     )
     wait_for("a root", lambda: "-----BEGIN" in host.attempt(ROOTS).stdout or None)
 

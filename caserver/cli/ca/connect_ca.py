@@ -143,6 +143,7 @@ def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> 
             if key_out:
                 file = files.enter_context(output_file(Path(key_out), is_own_key))
                 file.write(key)
+                file.flush()  # a full disk fails before the certificate changes
                 mark(file, key)
             if cert_out:
                 files.enter_context(output_file(Path(cert_out), is_leaf_file, mode=0o644)).write(certificate)
@@ -216,7 +217,8 @@ COMMANDS = (
         words="connect ca leaf",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Get the certificate and private key of a service.",
+        description="Get the certificate and private key of a service.\n\n"
+        "The files replace a former leaf and its key. Anything else there is renamed to FILE.kept-1, with a warning.",
         example="caserver connect ca leaf -cert-out=web.crt -key-out=web.key web",
         flags=api_flags(
             _FORMAT,

@@ -99,6 +99,8 @@ async def test_a_key_that_cannot_be_written_keeps_the_former_certificate(run, tm
     said = await run(f"connect ca leaf -cert-out={tmp_path}/crt -key-out={tmp_path}/none/key db", 1)
 
     assert (f"Error writing {tmp_path}/none/key: No such" in said, (tmp_path / "crt").read_text()) == (True, before)
+    await run(f"connect ca leaf -cert-out={tmp_path}/crt -key-out={tmp_path} db", 1)
+    assert (tmp_path / "crt").read_text() == before
 
 
 async def test_descriptors_and_pipes_get_the_output_and_stay(run, tmp_path):
