@@ -22,7 +22,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Meta, Struct
 
-from caserver.common.text import forms, pem
+from caserver.common.text import forms
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidConfig
 from caserver.pki import jws, tls
@@ -110,7 +110,7 @@ def read_bundle(text: str, owner: Owner | None = None) -> Contents:
     try:
         section, ignored = section_of(text, owner.domain if owner else None)
         document = section.document or {}
-        numbers = msgspec.convert(document, _Numbers)
+        numbers = msgspec.convert(document, _Numbers, strict=False)
         roots = [*map(_der, section.certificates), *_roots(document)]
     except ValueError as exc:
         raise ValueError(f"is not a SPIFFE bundle: {exc}") from None
@@ -144,8 +144,8 @@ def section_of(text: str, domain: str | None) -> tuple[forms.Section, list[str]]
     if len(own) > 1:
         raise ValueError(f"it has {len(own)} bundles for this trust domain; give only one")
     ignored = [f"has the bundles of other trust domains: {others}"] if others else []
-    if disabled := pem.ignored_in_chain(text):
-        ignored.append(f"has a disabled part: {disabled}")
+    if disabled := forms.ignored(text):
+        ignored.append(f"has an unreadable or disabled part: {disabled}")
     return own[0], ignored
 
 

@@ -17,9 +17,8 @@ from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Pars
 from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
-from caserver.common.text import untrusted_json
+from caserver.common.text import forms, untrusted_json
 from caserver.common.text.fields import fold, nearest
-from caserver.common.text.pem import ignored_in_chain
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
@@ -91,7 +90,7 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
             chain += read_chain(text)  # a key in the file stays on this machine
         except ValueError as exc:
             raise CommandFailed(f"Error parsing {name}: {exc}") from exc
-        if ignored := ignored_in_chain(text):
+        if ignored := forms.ignored(text):
             complain(f"Warning: {name}: {ignored}")
     return _change(Parsed(parsed.given, ()), environ, "install-chain", "Chain installed!", body="".join(chain).encode())
 
@@ -190,7 +189,10 @@ def _setting(word: str) -> tuple[str, object]:
             checked_path(value[1:], any_form=bool(_SECRET_KEY.fullmatch(fold(key))))
         except NotAPath as exc:
             raise CommandFailed(f"Error reading file of {key}: {exc.strerror}; {exc.remedy}") from None
-        return key, text_of(value[1:], "file", may_be_der=fold(key) in _PEM_KEYS)
+        text = text_of(value[1:], "file", may_be_der=fold(key) in _PEM_KEYS)
+        if fold(key) in _PEM_KEYS and (ignored := forms.ignored(text)):
+            complain(f"Warning: {value[1:]}: {ignored}")
+        return key, text
     if value and ("." in key or fold(key) == fold("KeyLabel")):  # texts that may look like numbers
         return key, value
     if _NUMBER.fullmatch(value):

@@ -159,7 +159,7 @@ def _settings(api: API) -> Any:
 def _cleanups(api: API) -> Any:
     """Return the pending cleanups; none if the server cannot list them."""
     with contextlib.suppress(CommandFailed):
-        return api.get("", "/v1/connect/ca/cleanup")["Cleanups"] or ()
+        return api.get("", "/v1/connect/ca/cleanup").get("Cleanups") or ()
     return ()
 
 

@@ -63,6 +63,7 @@ _PAGE = re.compile(
 )
 _TITLE = re.compile(r"^[ \t]*+\*{3,}+\s*+\* (\S++)\s*+\*{3,}+[ \t]*+$", re.MULTILINE)  # of `spire-server bundle list`
 _OBJECT = re.compile(r'^[ \t\ufeff]*+(?=\{\s*+["}])', re.MULTILINE)
+_ESCAPE = re.compile(r"\x1b\[[0-9;?]*+[A-Za-z]")  # of a terminal, as with `kubectl exec -t`
 _BASE64 = re.compile(r"[A-Za-z0-9+/]++={0,2}")
 _SEQUENCE, _REJECTED = 0x30, 0xA0  # tags of the two lists of purposes in a TRUSTED CERTIFICATE
 _FOR_TLS = tuple(map(bytes.fromhex, ("06082b06010505070301", "06082b06010505070302", "0604551d2500")))
@@ -170,12 +171,22 @@ def as_pem(text: str) -> str:
 
 def sections(text: str) -> list[Section]:
     """Split a text by the trust domains that it names; WrongForm if it has neither certificates nor a bundle."""
-    text = unwrapped(text.replace("\r\n", "\n").replace("\r", "\n"))
-    first, *titled = _TITLE.split(text)
+    first, *titled = _TITLE.split(_plain(text))
     found = _sections("", first) if not titled or pem.blocks(first) or _OBJECT.search(first) else []
     for title, part in zip(titled[::2], titled[1::2], strict=True):
         found += _sections(_domain(title), part) if part.strip() else [Section(_domain(title))]
     return found
+
+
+def ignored(text: str) -> str | None:
+    """Return which certificates of a readable text are passed over, and why."""
+    with suppress(WrongForm):
+        return pem.ignored_in_chain(_plain(text))
+    return None
+
+
+def _plain(text: str) -> str:
+    return unwrapped(_ESCAPE.sub("", text).replace("\r\n", "\n").replace("\r", "\n"))
 
 
 def _domain(name: object) -> str:
@@ -203,14 +214,12 @@ def document_in(text: str, *, max_values: int = _VALUES_MAX) -> tuple[dict[str, 
     try:
         _, end = json.JSONDecoder(parse_int=str).raw_decode(text, start.end())
         document = untrusted_json.decode(text[start.end() : end], max_values=max_values)
-    except (ValueError, RecursionError) as exc:
-        is_damaged = isinstance(exc, json.JSONDecodeError)
-        why = (
-            f"is damaged or cut off in line {getattr(exc, 'lineno', 0)}"
-            if is_damaged
-            else "is too large, or repeats a key"
-        )
-        raise WrongForm(f"it is JSON that {why}", "get it again") from None
+    except json.JSONDecodeError as exc:
+        raise WrongForm(f"it is JSON that is damaged or cut off in line {exc.lineno}", "get it again") from None
+    except (ValueError, RecursionError):
+        raise WrongForm(
+            "it is JSON that is too large, repeats a key, or has an invalid number", "get it again"
+        ) from None
     if _OBJECT.search(text[end:]) or not isinstance(document, dict):
         raise WrongForm("it has several JSON documents", "give only one of them")
     return document, text[: start.end()] + text[end:]

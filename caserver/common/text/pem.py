@@ -26,6 +26,7 @@ _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
 _DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
 _TABLE_KEY = re.compile(r"^[ \t]*+(?:certificate|issuing_ca|ca_chain)[ \t]++\[?(?=-----BEGIN )", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
+_CUT_MARK = re.compile(r"-----B[A-Z ]*-{0,4}")
 _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
 
@@ -101,9 +102,13 @@ def _ignored(text: str) -> str | None:
     marks = tuple(f"-----BEGIN {label}-----" for label in _CHAIN_LABELS)
     lines = enumerate(text.split("\n"), 1)
     found = [str(number) for number, line in lines if line.rstrip().endswith(marks) and _DISABLED.match(line)]
-    if not found:
-        return None
-    return f"a certificate is ignored because text stands before its BEGIN, in line {first_few(found)}"
+    if found:
+        return f"a certificate is ignored because text stands before its BEGIN, in line {first_few(found)}"
+    text = _COMMENT.sub("", text)
+    sides = "".join(side[0] for side, label in _MARK.findall(text) if label in _CHAIN_LABELS)
+    if "E" in sides.replace("BE", "") or _CUT_MARK.fullmatch(text.rstrip().rpartition("\n")[2]):
+        return "a certificate is ignored because its BEGIN line is damaged or missing"
+    return None
 
 
 def private_key(text: str) -> str:

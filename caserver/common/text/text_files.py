@@ -5,17 +5,20 @@ People also give a secret in place of the path of its file. ``checked_path`` ref
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import shlex
 import sys
 from contextlib import nullcontext
+from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO, NoReturn
 
 from caserver.common.text import forms, pem
 from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.common.text.forms import decode as decode  # noqa: PLC0414 - for the readers of other text
+from caserver.common.text.quoting import printable
 
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 _CONTENT_MAX = 4096  # characters that are searched in place of a path
@@ -199,6 +202,14 @@ def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
 
 def _certificates(path: Path, text: str) -> str:
     try:
-        return "".join(forms.certificates(text))
+        found = "".join(forms.certificates(text))
     except forms.WrongForm as exc:
         raise _wrong(path, exc) from None
+    if ignored := forms.ignored(text):
+        _warn_once(path, ignored)
+    return found
+
+
+@lru_cache(maxsize=64)  # clients read their files for each call
+def _warn_once(path: Path, warning: str) -> None:
+    logging.getLogger("caserver").warning("%s: %s", printable(str(path)), warning)

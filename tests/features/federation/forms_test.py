@@ -60,6 +60,7 @@ FORMS = {
     "bundle": BUNDLE,
     "bundle in UTF-16": BUNDLE.encode("utf-16"),
     "kubectl": f'Defaulted container "server" out of: server, init\n{BUNDLE}\n',
+    "from a terminal": f"\x1b[?2004l{BUNDLE}".replace("\n", "\r\n"),
     "list": TITLE + PEM,
     "list in the format spiffe": TITLE + BUNDLE,
     "show in JSON": json.dumps(OF_SPIRE),
@@ -210,6 +211,15 @@ def test_joined_der_is_read_whole_and_pkcs7_begins_with_the_leaf():
 
     for raw in (b"".join(chain), unordered, b"\n".join(map(base64.b64encode, chain))):
         assert forms.certificates(forms.text_of(raw)) == [*map(DER_cert_to_PEM_cert, chain)]
+
+
+@pytest.mark.parametrize("damaged", [PEM[1:], PEM.partition("\n")[2], PEM[:15], f"> {PEM}"], ids=range(4))
+def test_a_certificate_that_is_passed_over_gets_a_warning(tmp_path, caplog, damaged):
+    other = Domain("eu.example").bundle.pem
+    (tmp_path / "cas").write_text(other + damaged)
+
+    assert read_authorities(tmp_path / "cas", None) == [other]
+    assert "a certificate is ignored because" in caplog.text
 
 
 def test_a_certificate_that_its_trust_settings_reject_is_not_trusted():
