@@ -112,13 +112,13 @@ def _check_cluster(api: API, now: datetime, *, has_root: bool) -> list[Check]:
         *ca_health.check_servers(health),
         *releases,
         *(ca_health.check_problems("CA", known) if is_led else ()),
-        *(ca_health.check_cleanups(_cleanups(api), known) if is_led else ()),
         *ca_health.check_problems("this server", problems),
         *ca_health.check_expiry(forecast),
         *ca_health.check_secret(_keyring(api)),
         *check_service_names(_services(api)),
         *ca_health.check_production(health, _settings(api)),
         *_check_hosts(api),
+        *(ca_health.check_cleanups(_cleanups(api), known) if is_led else ()),
         *(_check_holders(api, now, query) if has_root else ()),
     ]
 
