@@ -115,6 +115,28 @@ def test_the_settings_of_a_server(flag, key, spelling, expected):
     assert expected in repr((by_flag.data_dir, by_flag.listen, by_flag.http))
 
 
+@pytest.mark.parametrize(
+    ("flag", "variable", "spelling"),
+    [
+        ("ca-file", "CONSUL_CACERT", "~/ca.pem"),
+        ("token-file", "CASERVER_HTTP_TOKEN_FILE", "~/token"),
+        ("http-addr", "CONSUL_HTTP_ADDR", "unix://~/api.sock"),
+        ("tls-server-name", "CONSUL_TLS_SERVER_NAME", "ca.example."),
+    ],
+)
+def test_the_variables_of_clients(flag, variable, spelling):
+    by_flag = agent(*flags(**WEB | {flag: spelling}))
+    by_variable = workload._read(VERBS["workload"].parse(flags(**WEB)), {variable: spelling})
+
+    assert (by_flag.access.servers, by_flag.access.credentials) == (
+        by_variable.access.servers,
+        by_variable.access.credentials,
+    )
+    for member in ("ca_file", "tls_server_name"):
+        assert getattr(by_flag.access.client, member) == getattr(by_variable.access.client, member)
+    assert spelling not in repr(by_variable.access)
+
+
 def test_names_lose_commas_and_final_dots():
     spelling, expected = "lb.example., localhost.", ["lb.example", "localhost"]
 
