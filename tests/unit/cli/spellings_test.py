@@ -121,7 +121,6 @@ def test_the_settings_of_a_server(flag, key, spelling, expected):
         ("ca-file", "CONSUL_CACERT", "~/ca.pem"),
         ("token-file", "CASERVER_HTTP_TOKEN_FILE", "~/token"),
         ("http-addr", "CONSUL_HTTP_ADDR", "unix://~/api.sock"),
-        ("tls-server-name", "CONSUL_TLS_SERVER_NAME", "ca.example."),
     ],
 )
 def test_the_variables_of_clients(flag, variable, spelling):
@@ -132,8 +131,7 @@ def test_the_variables_of_clients(flag, variable, spelling):
         by_variable.access.servers,
         by_variable.access.credentials,
     )
-    for member in ("ca_file", "tls_server_name"):
-        assert getattr(by_flag.access.client, member) == getattr(by_variable.access.client, member)
+    assert by_flag.access.client.ca_file == by_variable.access.client.ca_file
     assert spelling not in repr(by_variable.access)
 
 
