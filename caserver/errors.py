@@ -97,6 +97,10 @@ class NotLeader(Unavailable):
     """This server is not the leader. The caller, another server, tries the next one."""
 
 
+class DeviceBusy(NotLeader):
+    """The device of the leader makes a key, and signs nothing meanwhile. The caller, another server, goes on asking."""
+
+
 class NotInitialized(Unavailable):
     """The CA has no active root yet."""
 

@@ -94,6 +94,7 @@ AMBIENT_OWNERS = {
     "caserver.client.runtime",  # services without an event loop use it
     "caserver.client.workload_api",
     "caserver.common.environment",
+    "caserver.server.providers.pkcs11.module",  # a process of its own, which must end while a call hangs
     "caserver.server.raft.seam",
     "caserver.server.raft.thread",
 }

@@ -24,10 +24,12 @@ from caserver.errors import (
     CaserverError,
     ConnectDisabled,
     Corrupt,
+    DeviceBusy,
     InvalidConfig,
     NotInitialized,
     ProviderRefused,
     ProviderUnavailable,
+    Unavailable,
 )
 from caserver.server.acl.gate import UNKNOWN_ACCESSOR, Gate, admit, recorded
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller
@@ -67,6 +69,7 @@ from caserver.server.authority.upkeep.validity import validity_problems
 from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.operations.ca import (
+    DROP_AFTER,
     AbandonCleanup,
     ChangeConfiguration,
     ChangeDenial,
@@ -166,7 +169,7 @@ class Authority:
         self._reach = reach
         self._tokens = tokens
         self._keys = CAKeys(providers, keys)
-        self._tasks = ExclusiveTasks(log, clock)
+        self._tasks = ExclusiveTasks(log, clock, key_timeout=reach.key_timeout)
         self.clock_guard = ClockGuard(log, clock)
         self._health = ProviderHealth(log, keys=self._keys, clock=clock)
         self._limiter = CSRLimiter(clock)
@@ -345,6 +348,7 @@ class Authority:
         finally:
             await self._issuance.close()
             await self._tasks.close()
+            await self._reach.close()
 
     async def _run_term(self) -> None:
         backoff = Backoff(RETRY_MIN, RETRY_MAX, self._entropy, jitter=(0.75, 1.25))
@@ -455,6 +459,8 @@ class Authority:
         if problem := self._reach.problem:  # the ledger gets no leaves that cannot be signed
             await self._reach.transfer_leadership_if_key_fails()
             raise ProviderUnavailable(problem)
+        if not self._reach.key_made_ago:
+            await self._reach.require_free_device()
         epoch = self._log.state.ca_epoch
         try:
             return LeavesSigned(await sign())
@@ -466,6 +472,12 @@ class Authority:
             if not self._start_error:
                 raise
             raise NotInitialized(f"{exc.detail}: {self._start_error}") from exc
+        except Unavailable as exc:
+            if (
+                type(exc) is Unavailable and self._reach.key_made_ago < DROP_AFTER
+            ):  # dropped while it waited for the key
+                raise DeviceBusy(exc.detail) from exc
+            raise
 
     async def _change(self, write: Write, request: AnyChange) -> Plan:
         self.clock_guard.require()

@@ -14,6 +14,7 @@ from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState
 
 PROVIDER_TIMEOUT = 45.0  # seconds for all provider calls of one task
+_BESIDE_KEY = 5.0  # seconds for the calls that follow a new key
 
 T = TypeVar("T")
 
@@ -21,7 +22,9 @@ T = TypeVar("T")
 class ExclusiveTasks:
     """Runs one task at a time, on the leader."""
 
-    def __init__(self, log: Log, clock: Clock) -> None:
+    def __init__(self, log: Log, clock: Clock, *, key_timeout: float = 0.0) -> None:
+        """``key_timeout`` is how many seconds a device may need for a key."""
+        self._timeout = max(PROVIDER_TIMEOUT, key_timeout + _BESIDE_KEY)
         self._log = log
         self._clock = clock
         self._lock = asyncio.Lock()
@@ -33,9 +36,9 @@ class ExclusiveTasks:
         """Whether a task is running or waiting."""
         return bool(self._tasks)
 
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]], *, provider_timeout: float = PROVIDER_TIMEOUT) -> T:
+    async def run(self, work: Callable[[], Coroutine[Any, Any, T]], *, provider_timeout: float | None = None) -> T:
         """Wait for earlier tasks and a barrier, then call ``work``. It runs to its end even if the caller is cancelled."""
-        return await self.in_turn(partial(self._after_barrier, work, provider_timeout))
+        return await self.in_turn(partial(self._after_barrier, work, provider_timeout or self._timeout))
 
     async def in_turn(self, work: Callable[[], Awaitable[T]]) -> T:
         """Like ``run``, for ``writes``, whose work begins with the barrier."""
@@ -65,7 +68,7 @@ class ExclusiveTasks:
 
     async def _run(self, work: Callable[[], Awaitable[T]]) -> T:
         async with self._lock:
-            self._deadline = self._clock.monotonic() + PROVIDER_TIMEOUT
+            self._deadline = self._clock.monotonic() + self._timeout
             return await work()
 
     async def _after_barrier(self, work: Callable[[], Awaitable[T]], provider_timeout: float) -> T:

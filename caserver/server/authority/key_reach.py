@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 import structlog
 
-from caserver.common.environment import Clock, wait_at_most, within
-from caserver.errors import CaserverError, InvalidConfig, NotLeader, ProviderUnavailable
+from caserver.common.environment import Clock, shielded, wait_at_most, within
+from caserver.errors import CaserverError, DeviceBusy, InvalidConfig, NotLeader, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
-from caserver.server.operations.cluster import CheckKey, KeyChecked
-from caserver.server.operations.request import PEER_TIMEOUT
+from caserver.server.authority.device_sharing import DeviceSharing
+from caserver.server.operations.cluster import CheckKey, KeyChecked, ReadDeviceUse
+from caserver.server.operations.request import PEER_TIMEOUT, Request
 from caserver.server.operations.table import Handlers
 from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
@@ -27,6 +29,7 @@ from caserver.server.state.views.lineage import lineage
 CHECK_EVERY = 5.0  # seconds
 _REPLICATION_PAUSES = (0.5, 1.0, 2.0, 4.0)  # seconds; a new key may need them to reach other devices
 _SEARCH_PAUSE = 1.0  # seconds between two searches for another leader
+_BUSY_WAIT = 1.0  # seconds for which a leaf waits here for a device that makes a key; then its server asks again
 _REMEDY = "give every server the same token, or tokens that replicate their keys"
 
 _log = structlog.get_logger("caserver.authority.key_reach")
@@ -45,8 +48,8 @@ def with_code(problem: str) -> tuple[tuple[str, str], ...]:
     return (("KeyUnreachable", problem),) if problem else ()
 
 
-def _occasion(state: CAState, leadership: Leadership) -> tuple[int, bool]:
-    return state.ca_epoch, leadership.is_leader
+def _occasion(state: CAState, leadership: Leadership) -> tuple[int, bool, bool]:
+    return state.ca_epoch, leadership.is_leader, leadership.leader is None
 
 
 class KeyReach:
@@ -57,7 +60,7 @@ class KeyReach:
         log: Log,
         *,
         providers: Providers,
-        ask: Callable[[str, CheckKey], Awaitable[KeyChecked]],
+        ask: Callable[[str, Request[Any]], Awaitable[Any]],
         transfer: Callable[[str], Awaitable[bool]],
         may_lead: Callable[[], bool],
         clock: Clock,
@@ -71,7 +74,17 @@ class KeyReach:
         self._problem = ""  # with the watched key
         self._searching = asyncio.Lock()
         self._search_at = 0.0  # monotonic
-        self.handlers: Handlers = {CheckKey: self._answer}
+        shared = next((each.shared for each in providers.values() if each.shared is not None), None)
+        self._sharing = DeviceSharing(log, shared, ask=ask, clock=clock)
+        self.key_timeout = 0.0 if shared is None else shared.key_timeout  # seconds
+        self._probe: asyncio.Task[str] | None = None  # a signature while the device makes a key
+        self._trial: asyncio.Task[tuple[str, ...]] | None = None
+        self.handlers: Handlers = {CheckKey: self._answer, ReadDeviceUse: self._sharing.answer}
+
+    @property
+    def key_made_ago(self) -> float:
+        """Seconds since this server was last making a key in its device; 0 while it does."""
+        return self._sharing.key_made_ago
 
     @property
     def problem(self) -> str:
@@ -87,13 +100,50 @@ class KeyReach:
         """Test the key of the active root, until cancelled."""
         while True:
             seen, check = _occasion(self._log.state, self._log.leadership), active_key(self._log.state)
-            if check is None:
+            # Without a leader, nothing is signed, and the others may not hear of a wrong PIN.
+            if check is None or self._log.leadership.leader is None:
                 await self._log.changed(_occasion, seen)
                 continue
             self._note(check, await self._tested(check))
             if self.problem:
                 await self._hand_over(check)
             await wait_at_most(self._clock, CHECK_EVERY, self._log.changed(_occasion, seen))
+
+    async def require_free_device(self) -> None:
+        """Raise DeviceBusy if the device signs nothing while it makes a key. A leaf is dropped if it waits for long."""
+        if (check := active_key(self._log.state)) is None:
+            return
+        if self._probe is None or self._probe.done():
+            self._probe = asyncio.ensure_future(self._tested(check))
+        try:
+            await within(self._clock, _BUSY_WAIT, shielded(self._probe))
+        except TimeoutError:
+            raise DeviceBusy("the device is making a key; try again") from None
+
+    async def try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[str, ...]:
+        """Make a key, test it on all servers, and destroy it. Return the warnings that a rotation would have.
+
+        The trial goes on if the caller is cancelled, because it must destroy its key.
+        """
+        while self._trial is not None and not self._trial.done():
+            await asyncio.wait([self._trial])
+        self._trial = asyncio.ensure_future(self._try_new_key(provider, key_type, bits, force=force))
+        self._trial.add_done_callback(lambda task: task.cancelled() or task.exception())  # the caller may be gone
+        return await shielded(self._trial)
+
+    async def close(self) -> None:
+        """End the work that has outlived its caller. A trial first destroys its key."""
+        tasks = [each for each in (self._probe, self._trial) if each is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[str, ...]:
+        if (device := self._providers[provider].device) is None:
+            return ()
+        async with device.trial(self._log.state.cluster_id or "", key_type, bits) as key:
+            unable = await self.survey(CheckKey(provider, key.label, key.public_key), force=force)
+        return (*key.warnings, *unable)
 
     async def transfer_leadership_if_key_fails(self, failure: CaserverError | None = None) -> None:
         """Raise NotLeader if this server cannot use the active key, and another one has taken over.
@@ -154,7 +204,8 @@ class KeyReach:
         return ""
 
     def _reason(self, failure: CaserverError) -> str:
-        return f"{self._log.leadership.node} cannot sign: {failure.detail}"
+        node = self._log.leadership.node
+        return f"{node} cannot sign: {failure.detail.removeprefix(f'{node}: ')}"
 
     def _note(self, check: CheckKey, problem: str) -> None:
         if problem and problem != self._problem:
@@ -179,6 +230,7 @@ class KeyReach:
         if not self._log.leadership.peers.get(name):
             return None
         try:
-            return await within(self._clock, seconds, self._ask(name, check))
+            answer: KeyChecked = await within(self._clock, seconds, self._ask(name, check))
         except (CaserverError, TimeoutError):
             return None
+        return answer

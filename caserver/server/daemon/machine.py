@@ -130,5 +130,12 @@ def providers_of(
         )
         stack.push_async_callback(module.close)
     return all_providers(
-        os.environ, file_dir, clock=clock, entropy=entropy, workers=workers, new_workers=new_workers, module=module
+        os.environ,
+        file_dir,
+        clock=clock,
+        entropy=entropy,
+        workers=workers,
+        new_workers=new_workers,
+        module=module,
+        server=config.node_name,
     )

@@ -22,6 +22,7 @@ from caserver.errors import (
     CommitFailed,
     CommitUnknown,
     Conflict,
+    DeviceBusy,
     InvalidRequest,
     NoLeader,
     NotInitialized,
@@ -250,7 +251,11 @@ class LeaderClient:
         unknown = first if keep_unknown and isinstance(first, CommitUnknown) else None
         last = first
         backoff = Backoff(*_BACKOFF, self._entropy)
-        while (left := until - self._clock.monotonic()) > 0:
+        while True:
+            if isinstance(last, DeviceBusy):  # there is a leader, and its key_timeout ends this wait
+                until = self._clock.monotonic() + self._hold_timeout
+            if (left := until - self._clock.monotonic()) <= 0:
+                break
             await self._pause(backoff, left)
             try:
                 return await self._attempt(caller, request)

@@ -101,6 +101,19 @@ class CheckKey(Request[KeyChecked], frozen=True):
     public_key: bytes = b""  # SubjectPublicKeyInfo, DER
 
 
+class DeviceUse(Answer, frozen=True):
+    """What one server does with its device."""
+
+    logs_in: bool  # or is about to
+    refusal: bytes  # the record of a PIN that its token has refused, with a salted hash; empty if there is none
+    key_made_ago: float | None  # seconds since it was last making a key; 0 while it does
+
+
+@operation(None, READ_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=4)
+class ReadDeviceUse(Request[DeviceUse], frozen=True):
+    """Read what a server does with its device."""
+
+
 class LeadershipMoved(Answer, frozen=True):
     """``leader`` is the leader now."""
 

@@ -6,6 +6,7 @@ The authority writes the replicated state; a provider only returns values. All m
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from typing import Protocol, TypeVar
 
@@ -147,6 +148,41 @@ class OpenKey(Protocol):
         """Return the result of a pure function that signs with ``key``; it may be called twice."""
 
 
+class TrialKey(Struct, frozen=True):
+    """A key that exists only during a dry run."""
+
+    label: str
+    public_key: bytes
+    warnings: list[str]  # complete after its destruction
+
+
+class Sharers(Protocol):
+    """The other servers, which may use the same device."""
+
+    def login_turn(self, wait: float, *, is_new_pin: bool) -> AbstractAsyncContextManager[Mapping[str, bytes]]:
+        """Keep them from logging in, and give their ``refusal`` by name. Waits at most ``wait`` seconds for their logins.
+
+        ``is_new_pin``: the token has not accepted this PIN since the start of the server.
+        """
+
+    async def made_key_within(self, seconds: float) -> bool:
+        """Return whether one of them was making a key within the last seconds."""
+
+
+class SharedDevice(Protocol):
+    """The side of a device that concerns the other servers."""
+
+    sharers: Sharers | None  # None until the server is assembled
+    key_timeout: float  # seconds
+
+    @property
+    def key_made_ago(self) -> float:
+        """Seconds since this server was last making a key; 0 while it does."""
+
+    async def refusal(self) -> bytes:
+        """Return the record of a PIN that the token has refused to this server; empty if there is none."""
+
+
 class KeyDevice(Protocol):
     """Keeps CA keys for all servers. Every failure is ProviderUnavailable."""
 
@@ -155,6 +191,9 @@ class KeyDevice(Protocol):
 
     async def create(self, name: KeyName, key_type: str, bits: int) -> OpenKey:
         """Make a key, unless an earlier call has."""
+
+    def trial(self, cluster_id: str, key_type: str, bits: int) -> AbstractAsyncContextManager[TrialKey]:
+        """Make a key for a dry run, and destroy it at the end. It replaces one that an earlier trial has left."""
 
     async def check(self, label: str, public_key: bytes) -> None:
         """Test a key with a signature; without a label, only log in."""
@@ -168,6 +207,7 @@ class ProviderFactory(ConfigFormat, Protocol):
 
     cleanup: Cleanup | None = None  # None: it creates nothing outside the replicated state
     device: KeyDevice | None = None  # for settings whose keeper is ``Keeper.DEVICE``
+    shared: SharedDevice | None = None
 
     def build(
         self,

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from caserver.common.environment import Clock, Entropy, InlineWorkers, SystemClock, SystemEntropy, Workers
 from caserver.server.providers.builtin.factory import BuiltinFactory
-from caserver.server.providers.pkcs11.device import Module
 from caserver.server.providers.pkcs11.factory import Pkcs11Factory
+from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.vault.factory import POOL_SIZE, VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
@@ -22,14 +22,15 @@ def all_providers(
     entropy: Entropy,
     workers: Workers,
     new_workers: Callable[[int], Workers],
-    module: Module | None = None,
+    module: ModuleProcesses | None = None,
+    server: str = "",
 ) -> Providers:
     """Return every provider. One that waits for a server takes threads of its own from ``new_workers``."""
     vault = VaultLocal.from_environ(environ, file_dir=file_dir)
     return {
         "consul": BuiltinFactory(clock, entropy, workers),
         "vault": VaultFactory(vault, clock=clock, entropy=entropy, workers=new_workers(POOL_SIZE)),
-        "pkcs11": Pkcs11Factory(module, clock=clock, entropy=entropy, workers=workers),
+        "pkcs11": Pkcs11Factory(module, clock=clock, entropy=entropy, workers=workers, shared=module, server=server),
     }
 
 

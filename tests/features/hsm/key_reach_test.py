@@ -281,3 +281,11 @@ async def test_servers_that_cannot_sign_today_do_not_prevent_a_rotation(three):
     await three.clock.advance(5)
 
     assert len((await three.ask(RotateRoot())).warnings) == 2
+
+
+async def test_a_dry_run_finds_tokens_that_do_not_replicate_and_keeps_no_key(three):
+    await three.start("consul", separate=["n2", "n3"])
+
+    plan = await three.ask(ChangeConfiguration(body=MOVE.body, patch=True, dry_run=True))
+
+    assert ("most servers could not sign" in " ".join(plan.faults), three.token.made) == (True, {})

@@ -228,13 +228,15 @@ async def test_a_child_that_hangs_is_killed_and_all_its_callers_are_told(access,
     key = await made(device)
     await device.check(*key)
     logins = access.logins
+    await clock.advance(3)  # since the key was made
     assert all(b"hidden" not in environ for environ in children(access).values())
     access.fault("hang")
 
     calls = asyncio.gather(*(device.check(*key) for _ in range(3)), return_exceptions=True)
     await clock.advance(3)
 
-    assert [each.detail for each in await calls] == ["the module gave no answer within 3 s"] * 3
+    late = "the module gave no answer within 3 s (connect.pkcs11.sign_timeout)"
+    assert [each.detail for each in await calls] == [late] * 3
     assert access.logins == logins
     access.fault("hang", is_on=False)
     await device.check(*key)

@@ -552,7 +552,7 @@ class FakeFactory:
 
     def __init__(self, real, build, cleanup):
         self.keys, self.inner_keys, self.read, self.opened = real.keys, real.inner_keys, real.read, real.opened
-        self.build, self.cleanup, self.device = build, cleanup, real.device
+        self.build, self.cleanup, self.device, self.shared = build, cleanup, real.device, real.shared
 
 
 def controlled(factory: ProviderFactory, control: ProviderControl) -> ProviderFactory:

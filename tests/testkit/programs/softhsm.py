@@ -7,13 +7,16 @@ import json
 import re
 import shutil
 import subprocess
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.server.config.device_settings import DeviceSettings
 from caserver.server.providers.pkcs11.process import ModuleProcesses
-from tests.testkit.processes.cluster import Cluster
+from tests.testkit.processes.cluster import Node
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
 LABEL, PIN, SO_PIN = "mesh", "pin-4711", "so-4711"
@@ -69,12 +72,12 @@ class Token:
         found = re.findall(r"^\s+label:\s+([^\n]*)$.*?^\s+Access:\s+([^\n]*)$", listed, re.MULTILINE | re.DOTALL)
         return sorted((label, access.split(", ")) for label, access in found)
 
-    def attach(self, cluster: Cluster, *, faulty: bool = False) -> dict[str, "Access"]:
+    def attach(self, cluster: Iterable[Node], *, faulty: bool = False, **settings: str) -> dict[str, "Access"]:
         """Give each server of a cluster its way to the token before it starts; return the ways by name."""
         ways = {node.name: self.access(node.name, faulty=faulty) for node in cluster}
         for node in cluster:
             config = json.loads(node.config_file.read_text())
-            config["connect"]["pkcs11"] = ways[node.name].config
+            config["connect"]["pkcs11"] = ways[node.name].config | settings
             node.config_file.write_text(json.dumps(config, indent=2))
             node.environ.update(ways[node.name].environ)
         return ways
@@ -132,6 +135,7 @@ class Access:
         directory.mkdir()
         self.directory, self._tokens = directory, token.tokens
         self.settings = DeviceSettings(module, LABEL, directory / "pin")
+        self.settings.pin_file.touch(mode=0o600)
         self.settings.pin_file.write_text(f"{token.pin}\n")
         self.environ = {**token.environ_of(directory), "FAULTS": str(directory)}
         self.give()
@@ -154,12 +158,12 @@ class Access:
         (self.directory / "tokens").unlink()
 
     def fault(self, name, *, is_on=True):
-        """One of crash, crash-in-login, hang, removed, session-ends (once), final-try and locked."""
+        """Begin or end one of the faults that ``faulty_module.c`` lists."""
         (self.directory / name).touch() if is_on else (self.directory / name).unlink()
 
-    def processes(self, *, data_dir=None, clock=None, environ=None):
+    def processes(self, *, data_dir=None, clock=None, environ=None, **timeouts):
         return ModuleProcesses(
-            self.settings,
+            replace(self.settings, **timeouts),
             data_dir=data_dir,
             environ={**self.environ, **(environ or {})},
             clock=clock or SystemClock(),

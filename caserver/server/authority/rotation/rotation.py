@@ -137,9 +137,23 @@ class Rotation:
         if state.change is not None:
             raise Conflict("another change of the CA is in progress; try again in a moment")
         try:
-            return (await self._plan_request(state, request)).plan
+            return await self._with_trial(await self._plan_request(state, request))
         except (InvalidConfig, ProviderRefused, ProviderUnavailable) as exc:
             return Plan.refused(exc, state.configuration_index)
+
+    async def _with_trial(self, planned: PlannedChange) -> Plan:
+        """Return the plan, after the device has made a key like that of the change. Only that shows whether it can."""
+        if not _makes_device_key(planned):
+            return planned.plan
+        intent, effective = planned.intent, planned.intent.configuration.effective
+        trial = self._reach.try_new_key(
+            intent.configuration.provider,
+            effective.private_key_type,
+            effective.private_key_bits,
+            force=intent.force or bool(intent.distrusts),
+        )
+        warnings = (*planned.plan.warnings, *await self._tasks.at_provider(trial))
+        return replace(planned.plan, warnings=tuple(dict.fromkeys(warnings)))
 
     async def _change(self, propose: Submit, state: CAState, request: AnyChange, request_id: str) -> Plan:
         planned = await self._plan_request(state, request)
@@ -278,11 +292,7 @@ class Rotation:
         held, wanted = self._log.state.configuration, planned.intent.configuration
         if held is not None and planned.intent.at_least is Effect.RENEW:
             return held.stored
-        if (
-            planned.plan.rotated
-            and wanted.custody.is_in_device
-            and not (wanted.custody.own or planned.intent.returns_to)
-        ):
+        if _makes_device_key(planned):
             # The name is in the log before the key exists, so the next leader finds the key, or destroys it.
             name = new_key_name(wanted.provider, self._log.state.cluster_id or "", self._entropy.bytes(8))
             wanted = replace(wanted, key_name=name)
@@ -381,6 +391,11 @@ class Rotation:
 
     def _new_id(self) -> str:
         return self._entropy.bytes(16).hex()
+
+
+def _makes_device_key(planned: PlannedChange) -> bool:
+    custody = planned.intent.configuration.custody
+    return planned.plan.rotated and custody.is_in_device and not (custody.own or planned.intent.returns_to)
 
 
 def _completed(state: CAState, request_id: str) -> RequestRecord | None:

@@ -114,10 +114,9 @@ class SigningRequest:
         self, state: CAState, name: KeyName, key_type: tuple[str, int], subject: x509.Name | None
     ) -> PendingKey:
         """Make the key, and ask the other servers about it before anybody signs its CSR."""
-        device = self._keys.device(name)
-        signer = await self._tasks.at_provider(device.create(name, *key_type))
-        public_key = public_key_der(signer.key.public_key())
         try:
+            signer = await self._tasks.at_provider(self._keys.device(name).create(name, *key_type))
+            public_key = public_key_der(signer.key.public_key())
             for warning in await self._reach.survey(CheckKey(name.provider, name.label, public_key)):
                 _log.warning("the key of the CSR may be missing on a server", warning=warning)
             return PendingKey(Sealed(b""), public_key, await self._csr(state, signer, subject), name)

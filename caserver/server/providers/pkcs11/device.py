@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Protocol, TypeVar, cast
 
+import structlog
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import load_der_public_key
@@ -13,12 +16,20 @@ from caserver.common.environment import PrivateKey
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import PublicKey
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
+from caserver.server.providers.ports import TrialKey
 from caserver.server.state.stored.model import KeyName
 
 NOT_SET_UP = "its settings name no device; add connect { pkcs11 { module, token, pin_file } }, and restart it"
 
 T = TypeVar("T")
 _Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
+
+_log = structlog.get_logger("caserver.providers.pkcs11.device")
+
+
+def is_trial_label(label: str) -> bool:
+    """Return whether dry runs use a label for their key."""
+    return re.fullmatch(r"caserver-.{8}-dry-run", label) is not None
 
 
 class Module(Protocol):
@@ -31,8 +42,9 @@ class Module(Protocol):
 class Device:
     """Implements ``KeyDevice``."""
 
-    def __init__(self, module: Module | None) -> None:
-        self._module = module
+    def __init__(self, module: Module | None, server: str = "") -> None:
+        """Errors begin with the name ``server``."""
+        self._module, self.server = module, server
         self.is_set_up = module is not None
 
     def key(self, label: str, public_key: bytes) -> DeviceKey:
@@ -47,7 +59,30 @@ class Device:
     async def create(self, name: KeyName, key_type: str, bits: int) -> DeviceKey:
         """Make a key, unless an earlier call has."""
         (result,) = await self._run([Create(name.label, key_type, bits)])
-        return self.key(name.label, result.keys[0].public_key)
+        key = self.key(name.label, result.keys[0].public_key)
+        key.warnings = _export_warnings(result.keys[0])
+        for warning in key.warnings:
+            _log.warning("the new CA key has a warning", key=name.label, warning=warning)
+        return key
+
+    @asynccontextmanager
+    async def trial(self, cluster_id: str, key_type: str, bits: int) -> AsyncIterator[TrialKey]:
+        """Make a key for a dry run, and destroy it at the end.
+
+        The key is stored like a real one: a full token makes keys for a session all the same, and they do not replicate.
+        Its label is always the same, so the next trial removes the key of a server that was killed.
+        """
+        label, warnings = f"caserver-{cluster_id[:8]}-dry-run", list[str]()
+        await self._run([Destroy(label)])
+        try:
+            (result,) = await self._run([Create(label, key_type, bits)])
+            warnings += _export_warnings(result.keys[0])
+            yield TrialKey(label, result.keys[0].public_key, warnings)
+        finally:
+            try:
+                await self._run([Destroy(label)])
+            except ProviderUnavailable as exc:
+                warnings.append(f"the key {label} of this dry run is still in the token; destroy it: {exc.detail}")
 
     async def check(self, label: str, public_key: bytes) -> None:
         """Test a key with a signature; without a label, only log in."""
@@ -58,9 +93,18 @@ class Device:
         return name.made and (await self._run([Destroy(name.label)]))[0].destroyed > 0
 
     async def _run(self, jobs: Sequence[Job]) -> list[Result]:
-        if self._module is None:
-            raise ProviderUnavailable(NOT_SET_UP)
-        return await self._module.run(jobs)
+        try:
+            if self._module is not None:
+                return await self._module.run(jobs)
+            problem = NOT_SET_UP
+        except ProviderUnavailable as exc:
+            problem = exc.detail
+        raise ProviderUnavailable(f"{self.server}: {problem}" if self.server else problem)
+
+
+def _export_warnings(key: FoundKey) -> tuple[str, ...]:
+    problem = "the token allows the export of new keys although caserver forbids it, so its PIN is enough to steal them"
+    return (problem,) if key.may_leave else ()
 
 
 class DeviceKey:
@@ -75,6 +119,7 @@ class DeviceKey:
         public = cast("PublicKey", load_der_public_key(public_key))
         self._stand_in = _RSAKey(public) if isinstance(public, rsa.RSAPublicKey) else _ECKey(public)
         self.key = cast("PrivateKey", self._stand_in)
+        self.warnings: tuple[str, ...] = ()  # about a key that was just made
 
     async def use(self, function: Callable[[], T]) -> T:
         """Return the result of a pure function that signs with ``key``."""

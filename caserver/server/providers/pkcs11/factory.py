@@ -10,12 +10,13 @@ from collections.abc import Mapping
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Fields
 from caserver.pki.operator_root import WITHOUT_URI
+from caserver.server.config.device_settings import is_uri
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.builtin.factory import read_root_cert
 from caserver.server.providers.builtin.provider import Root
-from caserver.server.providers.pkcs11.device import Device, Module
+from caserver.server.providers.pkcs11.device import Device, Module, is_trial_label
 from caserver.server.providers.pkcs11.provider import DeviceProvider
-from caserver.server.providers.ports import Provider, ProviderFactory
+from caserver.server.providers.ports import Provider, ProviderFactory, SharedDevice
 from caserver.server.state.settings.config_reader import ConfigReader
 from caserver.server.state.settings.configuration import CAConfiguration, Reading, same_pem
 from caserver.server.state.settings.provider_settings import ProviderSettings
@@ -53,9 +54,18 @@ class Pkcs11Factory(ProviderFactory):
     keys = ("KeyLabel", "RootCert", WITHOUT_URI)
     device: Device
 
-    def __init__(self, module: Module | None, *, clock: Clock, entropy: Entropy, workers: Workers) -> None:
-        """``module`` is None on a server without a device."""
-        self.device = Device(module)
+    def __init__(
+        self,
+        module: Module | None,
+        *,
+        clock: Clock,
+        entropy: Entropy,
+        workers: Workers,
+        shared: SharedDevice | None = None,
+        server: str = "",
+    ) -> None:
+        """``module`` is None on a server without a device. ``server`` is its name, for errors."""
+        self.device, self.shared = Device(module, server), shared
         self._clock, self._entropy, self._workers = clock, entropy, workers
 
     def read(self, reading: Reading) -> CAConfiguration:
@@ -119,6 +129,12 @@ def _own_root(reader: ConfigReader, provider: str, former: CAConfiguration | Non
         return None, None
     if former is not None and former.key_name is not None and label in {"", former.key_name.label}:
         return former.key_name, root_cert or former.root_cert
+    if is_uri(label):  # not repeated, because it may have the PIN
+        reader.fault("KeyLabel", "is a PKCS#11 URI", "give only the label: the text after object=")
+        return None, None
+    if is_trial_label(label):
+        reader.fault("KeyLabel", "names the key of a dry run, which the next one destroys", "use another key")
+        return None, None
     if root_cert is not None and not label:
         reader.fault("KeyLabel", "is missing beside RootCert", "name the key of that certificate in the token")
     return KeyName(provider, label) if label else None, root_cert

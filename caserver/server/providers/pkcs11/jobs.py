@@ -9,9 +9,19 @@ from typing import ClassVar
 
 from msgspec import Struct
 
+from caserver.server.config.device_settings import KEY_TIMEOUT, LOGIN_TIMEOUT, SIGN_TIMEOUT
+
 
 class _Job(Struct, frozen=True, tag=True):
-    seconds: ClassVar[int] = 15  # until the child counts as hanging
+    seconds: ClassVar[float] = LOGIN_TIMEOUT  # until the child counts as hanging, by default
+
+
+class Refuser(Struct, frozen=True):
+    """A token that has refused a PIN. Tokens have no reliable ID: copies share a serial number, and some have none."""
+
+    serial: bytes = b""
+    has_counted: bool = True  # it has shown a wrong PIN in its flags afterwards
+    server: str = ""  # that has tried the PIN; empty for this one
 
 
 class Login(_Job, frozen=True):
@@ -21,6 +31,8 @@ class Login(_Job, frozen=True):
     token: str
     pin: str
     doubt: str  # not empty if the former login had no answer: how an operator ends the doubt
+    refusers: tuple[Refuser, ...] = ()  # of this PIN, on other servers; it is not tried if one may be this token
+    key_timeout: float = KEY_TIMEOUT
 
     __repr__ = object.__repr__  # hides the PIN
 
@@ -35,7 +47,7 @@ class Find(_Job, frozen=True):
 class Create(_Job, frozen=True):
     """Make a key, unless an earlier job has."""
 
-    seconds: ClassVar[int] = 40  # less than the time for all provider calls of a change
+    seconds: ClassVar[float] = KEY_TIMEOUT
 
     label: str
     key_type: str
@@ -51,7 +63,7 @@ class Destroy(_Job, frozen=True):
 class Sign(_Job, frozen=True):
     """Sign with ECDSA or RSA PKCS#1 v1.5."""
 
-    seconds: ClassVar[int] = 3
+    seconds: ClassVar[float] = SIGN_TIMEOUT
 
     label: str
     public_key: bytes
@@ -76,4 +88,4 @@ class Result(Struct, frozen=True, omit_defaults=True):
     keys: tuple[FoundKey, ...] = ()
     destroyed: int = 0  # private keys
     problem: str = ""
-    is_wrong_pin: bool = False
+    refuser: Refuser | None = None  # the PIN is wrong

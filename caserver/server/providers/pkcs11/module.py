@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import hashlib
 import os
+import pwd
+import select
 import signal
 import sys
+import threading
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -24,10 +28,15 @@ from pkcs11 import Attribute, KeyType, Mechanism, MechanismFlag, ObjectClass, PK
 from pkcs11.util.ec import encode_ec_public_key, encode_ecdsa_signature, encode_named_curve_parameters
 from pkcs11.util.rsa import encode_rsa_public_key
 
-from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Login, Result, Sign
+from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Login, Refuser, Result, Sign
+from caserver.server.providers.pkcs11.output import last_words
 
 _TEST_MESSAGE = b"caserver tests this key"
-_ORPHAN_AFTER = 10  # seconds beyond the limit of a job; only a child whose server is gone waits that long
+_ORPHAN_AFTER = 10  # seconds from the end of the server to that of a child that hangs
+_LOAD_MAX = 300  # seconds; more than any timeout of a login
+_P384_BYTES = 48
+_STDERR = 2
+_COUNTED = TokenFlag.USER_PIN_COUNT_LOW | TokenFlag.USER_PIN_FINAL_TRY | TokenFlag.USER_PIN_LOCKED
 _WRONG_PIN = (pkcs11.PinIncorrect, pkcs11.PinInvalid, pkcs11.PinLenRange)
 # tpm2-pkcs11 refuses a public key that verifies if the private one does not decrypt.
 _NO_PUBLIC_USES = dict.fromkeys((Attribute.ENCRYPT, Attribute.VERIFY, Attribute.WRAP), pkcs11.DEFAULT)
@@ -35,6 +44,13 @@ _NO_PUBLIC_USES = dict.fromkeys((Attribute.ENCRYPT, Attribute.VERIFY, Attribute.
 
 class _Problem(Exception):
     """The job cannot be done; the text is for operators."""
+
+
+class _WrongPin(Exception):
+    """The token has refused the PIN, now or to another server."""
+
+    def __init__(self, refuser: Refuser) -> None:
+        self.refuser = refuser
 
 
 class Token:
@@ -45,11 +61,12 @@ class Token:
         try:
             tokens = list(pkcs11.lib(login.module).get_tokens())
         except (RuntimeError, OSError) as exc:
-            raise _Problem(f"the module {login.module} does not start ({_named(exc)})") from exc
+            raise _Problem(f"the module {login.module} does not start ({_named(exc)}); {_access_hint()}") from exc
         found = [each for each in tokens if each.label == login.token]
         if len(found) != 1:
             labels = ", ".join(f'"{each.label}"' for each in tokens if each.label) or "none"
-            raise _Problem(f"{self._name} {'is not unique' if found else 'is missing'}; the module has: {labels}")
+            problem = f"{self._name} {'is not unique' if found else 'is missing'}; the module has: {labels}"
+            raise _Problem(problem if found else f"{problem}; {_access_hint()}")
         if found[0].flags & TokenFlag.USER_PIN_LOCKED:
             raise _Problem(f"the PIN of {self._name} is locked; its security officer must unlock it")
         if found[0].flags & TokenFlag.USER_PIN_FINAL_TRY:
@@ -57,8 +74,7 @@ class Token:
         if found[0].flags & TokenFlag.USER_PIN_COUNT_LOW and login.doubt:
             remedy = f"check pin_file, then {login.doubt}"
             raise _Problem(f"the last login had no answer, and {self._name} has counted a wrong PIN; {remedy}")
-        is_writable = not found[0].flags & TokenFlag.WRITE_PROTECTED
-        self._session = found[0].open(rw=is_writable, user_pin=login.pin)
+        self._session = _session_of(found[0], login)
         self._signers: dict[tuple[str, bytes], tuple[Any, bool]] = {}  # the key, and whether it is an EC key
 
     def find(self, job: Find) -> Result:
@@ -106,10 +122,26 @@ class Token:
         )
         with suppress(PKCS11Error):
             return generate(public_template={**_mark(job.label), **curve})[1]
-        return generate(public_template={**_mark(job.label), **curve, **_NO_PUBLIC_USES})[1]
+        if found := self._objects(ObjectClass.PRIVATE_KEY, _mark(job.label)):  # only the answer has failed
+            return found[0]
+        try:
+            return generate(public_template={**_mark(job.label), **curve, **_NO_PUBLIC_USES})[1]
+        except PKCS11Error as exc:
+            raise _Problem(
+                f"{self._name} cannot make a key of the type {job.key_type} with {job.bits} bits ({_named(exc)}); change "
+                "PrivateKeyType or PrivateKeyBits, or make a key with the tool of its vendor and name it with KeyLabel"
+            ) from exc
 
     def _private_keys(self, label: str) -> list[Any]:
-        return self._objects(ObjectClass.PRIVATE_KEY, {Attribute.LABEL: label})
+        """Return the keys with a label. Java's keytool labels only the certificate, which has the ID of its key.
+
+        A key with a label of its own is never found under a second one: a cleanup would not see that it is in use.
+        """
+        if found := self._objects(ObjectClass.PRIVATE_KEY, {Attribute.LABEL: label}):
+            return found
+        ids = {each[Attribute.ID] for each in self._objects(ObjectClass.CERTIFICATE, {Attribute.LABEL: label})}
+        paired = (key for each in ids if each for key in self._objects(ObjectClass.PRIVATE_KEY, {Attribute.ID: each}))
+        return [key for key in paired if not key.label]
 
     def _objects(self, kind: ObjectClass, attributes: dict[Attribute, Any]) -> list[Any]:
         return list(self._session.get_objects({Attribute.CLASS: kind, **attributes}))
@@ -127,15 +159,63 @@ class Token:
                 yield load_der_public_key(der).public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
+def _session_of(token: Any, login: Login) -> Any:
+    """Log in, unless another server has spent a try of this token on the same PIN."""
+    for each in login.refusers:
+        if token.flags & _COUNTED if each.has_counted else token.serial == each.serial:
+            raise _WrongPin(each)
+    try:
+        return token.open(rw=not token.flags & TokenFlag.WRITE_PROTECTED, user_pin=login.pin)
+    except _WRONG_PIN:
+        has_counted = False
+        with suppress(PKCS11Error):
+            has_counted = bool(token.slot.get_token().flags & _COUNTED)
+        raise _WrongPin(Refuser(token.serial, has_counted)) from None
+
+
+def _access_hint() -> str:
+    """Return the usual causes if a module sees no token."""
+    try:
+        user = pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        user = str(os.geteuid())
+    hint = f"check that the server's user {user} has the permissions for the files and devices of the token"
+    if "INVOCATION_ID" not in os.environ:  # systemd sets it
+        return hint
+    return f"{hint}; systemd's sandbox may hide them, too: run `caserver install /etc/caserver`, and restart the server"
+
+
 def _mark(label: str) -> dict[Attribute, Any]:
     """Return the attributes of a key that caserver makes."""
     return {Attribute.LABEL: label, Attribute.ID: hashlib.sha256(f"caserver {label}".encode()).digest()[:20]}
 
 
 def _signature(key: Any, hash_name: str, message: bytes, *, is_ec: bool) -> bytes:
-    if is_ec:  # not every token hashes for ECDSA
-        return encode_ecdsa_signature(key.sign(hashlib.new(hash_name, message).digest(), mechanism=Mechanism.ECDSA))
-    return bytes(key.sign(message, mechanism=Mechanism[f"{hash_name.upper()}_RSA_PKCS"]))
+    try:
+        if is_ec:  # not every token hashes for ECDSA
+            return encode_ecdsa_signature(_ecdsa(key, hashlib.new(hash_name, message).digest()))
+        return bytes(key.sign(message, mechanism=Mechanism[f"{hash_name.upper()}_RSA_PKCS"]))
+    except PKCS11Error as exc:
+        if _asks_for_pin(key):
+            problem = f'the key "{key.label}" asks for the PIN at each signature (CKA_ALWAYS_AUTHENTICATE)'
+            raise _Problem(f"{problem}; use a key without that attribute") from exc
+        raise
+
+
+def _ecdsa(key: Any, digest: bytes) -> bytes:
+    """Google's module wants 48 bytes for P-384. ECDSA reads a digest as a number, so zeros in front change nothing."""
+    try:
+        return bytes(key.sign(digest, mechanism=Mechanism.ECDSA))
+    except pkcs11.DataLenRange:
+        if key[Attribute.EC_PARAMS] != encode_named_curve_parameters("secp384r1"):
+            raise
+    return bytes(key.sign(digest.rjust(_P384_BYTES, b"\0"), mechanism=Mechanism.ECDSA))
+
+
+def _asks_for_pin(key: Any) -> bool:
+    with suppress(PKCS11Error):
+        return bool(key[Attribute.ALWAYS_AUTHENTICATE])
+    return False
 
 
 def _public_half(key: Any, candidates: Iterable[bytes]) -> bytes:
@@ -143,6 +223,8 @@ def _public_half(key: Any, candidates: Iterable[bytes]) -> bytes:
     if key.key_type not in {KeyType.EC, KeyType.RSA} or not isinstance(key, pkcs11.SignMixin):
         return b""
     is_ec = key.key_type == KeyType.EC
+    if _asks_for_pin(key):  # a card allows one signature after a login
+        _signature(key, "sha256", _TEST_MESSAGE, is_ec=is_ec)
     signature = _signature(key, "sha256", _TEST_MESSAGE, is_ec=is_ec)
     for der in candidates:
         with suppress(InvalidSignature):
@@ -174,33 +256,55 @@ def _done(token: Token, job: Find | Create | Destroy | Sign) -> Result:
             assert_never(job)
 
 
-def _results(lines: Iterable[bytes]) -> Iterator[Result]:
-    token, decode = None, msgspec.json.Decoder(Job).decode
-    try:
-        for job in map(decode, lines):
-            signal.alarm(job.seconds + _ORPHAN_AFTER)  # ends this process
-            if isinstance(job, Login):
-                token, result = Token(job), Result()
-            else:
-                result = _done(token, job) if token else Result(problem="there is no login")
-            signal.alarm(0)
-            yield result
-    except _WRONG_PIN:
-        yield Result(problem="wrong PIN", is_wrong_pin=True)
-    except _Problem as exc:
-        yield Result(problem=str(exc))
-    except PKCS11Error as exc:
-        yield Result(problem=f"the module reports {_named(exc)}")
+class _Jobs:
+    """Does the jobs of one server."""
+
+    def __init__(self) -> None:
+        self._token: Token | None = None
+        self._login = Login("", "", "", "")
+        self._makes_key = False
+
+    def result(self, job: Job) -> Result:
+        os.ftruncate(_STDERR, 0)
+        try:
+            return self._done(job)
+        except _WrongPin as exc:
+            return Result(problem="wrong PIN", refuser=exc.refuser)
+        except (_Problem, PKCS11Error) as exc:
+            problem = str(exc) if isinstance(exc, _Problem) else f"the module reports {_named(exc)}"
+            return Result(problem=f"{problem}{last_words(_STDERR, self._login.pin)}")
+
+    def end_after_server(self, descriptor: int) -> None:
+        """End this process if it outlives its input. A key in the making gets its time, so that the token stays in order."""
+        hangup = select.poll()
+        hangup.register(descriptor, select.POLLHUP)
+        hangup.poll()
+        time.sleep(_ORPHAN_AFTER + (self._login.key_timeout if self._makes_key else 0))
+        os._exit(1)
+
+    def _done(self, job: Job) -> Result:
+        self._makes_key = isinstance(job, Create)
+        if not isinstance(job, Login):
+            return _done(self._token, job) if self._token else Result(problem="there is no login")
+        signal.alarm(_LOAD_MAX)  # ends this process; no other thread runs while the module loads
+        self._login = job
+        self._token = Token(job)
+        signal.alarm(0)
+        return Result()
 
 
 def serve() -> None:
     """Answer jobs until the input ends."""
-    jobs, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", buffering=0)
+    lines, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", buffering=0)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    os.dup2(2, 1)  # a module may print
+    os.dup2(_STDERR, 1)  # a module may print
+    jobs = _Jobs()
+    threading.Thread(target=jobs.end_after_server, args=(lines.fileno(),), daemon=True).start()
     with suppress(BrokenPipeError):
-        for result in _results(jobs):
+        for result in map(jobs.result, map(msgspec.json.Decoder(Job).decode, lines)):
             answers.write(msgspec.json.encode(result) + b"\n")
+            if result.problem:
+                break
     signal.alarm(_ORPHAN_AFTER)
     sys.exit(0)  # the library then closes the session
 

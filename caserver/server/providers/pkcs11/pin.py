@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 import structlog
 
 from caserver.common.environment import Entropy
@@ -13,12 +15,23 @@ from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ProviderUnavailable
 from caserver.server.config.device_settings import DeviceSettings
-from caserver.server.providers.pkcs11.jobs import Login, Result
+from caserver.server.providers.pkcs11.jobs import Login, Refuser, Result
 
 REFUSED_FILE, UNANSWERED_FILE = "refused_pin", "unanswered_login"  # in data_dir
-_SALT_BYTES = 16
+_SALT_BYTES, _HASH_BYTES = 16, 32  # the hash begins with its salt
 
 _log = structlog.get_logger("caserver.providers.pkcs11.pin")
+
+
+class _Refusal(msgspec.Struct, frozen=True):
+    """A wrong PIN, as it is stored and told to other servers."""
+
+    hashed: bytes
+    token: str  # the label that is part of the hash
+    refuser: Refuser
+
+    def is_of(self, pin: str) -> bool:
+        return self.hashed == _hashed(self.token, pin, self.hashed[:_SALT_BYTES])
 
 
 class _Record:
@@ -60,7 +73,7 @@ class _Record:
 
 
 class Pin:
-    """Reads the PIN for each login. The methods use the disk, so they run on a worker, one at a time.
+    """Reads the PIN for each login. The methods use the disk, so they run on a worker, and those of a login one at a time.
 
     Only the content of the PIN's file counts: systemd and Kubernetes write it anew at each start.
     """
@@ -68,11 +81,16 @@ class Pin:
     def __init__(self, settings: DeviceSettings, data_dir: Path | None, entropy: Entropy) -> None:
         self._settings = settings
         self._entropy = entropy
-        self._refused = _Record(data_dir, REFUSED_FILE)  # a salted hash
+        self._refused = _Record(data_dir, REFUSED_FILE)  # a salted hash, then the Refuser as JSON
         self._unanswered = _Record(data_dir, UNANSWERED_FILE)  # empty, so that no disk has a hash of the right PIN
+        self._accepted: str | None = None
 
-    def login(self) -> Login:
-        """Return the job for a login that begins now; ProviderUnavailable if the PIN must not be tried."""
+    def is_new(self, pin: str) -> bool:
+        """Return whether the token has yet to accept a PIN."""
+        return pin != self._accepted
+
+    def read(self) -> str:
+        """Return the PIN; ProviderUnavailable if it must not be tried."""
         path = self._settings.pin_file
         try:
             pin = read_text(path).strip()
@@ -80,30 +98,60 @@ class Pin:
             raise ProviderUnavailable(f"pin_file: {exc}") from exc
         if "\n" in pin:
             raise ProviderUnavailable(f"pin_file: {path} has several lines; write only the PIN into it")
-        if (record := self._refused.read()) and record == self._hashed(pin, record[:_SALT_BYTES]):
-            raise self._refusal()
+        if (refusal := self._stored()) and refusal.is_of(pin):
+            raise self._error(refusal.refuser)
+        return pin
+
+    def refusal(self) -> bytes:
+        """Return the record for other servers. One that was only learnt is not passed on, or nobody could remove it."""
+        found = self._stored()
+        return msgspec.json.encode(found) if found and not found.refuser.server else b""
+
+    def login(self, pin: str, refusals: Mapping[str, bytes]) -> Login:
+        """Return the job for a login that begins now. ``refusals`` are those of other servers, by name."""
+        known = {name: msgspec.json.decode(each, type=_Refusal) for name, each in refusals.items()}
+        refusers = [
+            msgspec.structs.replace(each.refuser, server=name) for name, each in known.items() if each.is_of(pin)
+        ]
         doubt = "" if self._unanswered.read() is None else self._unanswered.removal
         self._unanswered.write(b"")
-        return Login(str(self._settings.module), self._settings.token, pin, doubt)
+        settings = self._settings
+        return Login(str(settings.module), settings.token, pin, doubt, tuple(refusers), settings.key_timeout)
 
     def note(self, login: Login, result: Result) -> None:
         """Remember the answer to a login; ProviderUnavailable if it has failed."""
-        if result.is_wrong_pin:
-            error = self._refused.write(self._hashed(login.pin, self._entropy.bytes(_SALT_BYTES)))
-            if error is not None:
+        if result.refuser:
+            self._accepted = None
+            hashed = _hashed(login.token, login.pin, self._entropy.bytes(_SALT_BYTES))
+            if (error := self._refused.write(hashed + msgspec.json.encode(result.refuser))) is not None:
                 _log.error("cannot remember the wrong PIN; correct pin_file before a restart", error=str(error))
-        if result.is_wrong_pin or not (result.problem and login.doubt):
+        if result.refuser or not (result.problem and login.doubt):
             self._unanswered.remove()
         if result.problem:
-            raise self._refusal() if result.is_wrong_pin else ProviderUnavailable(printable(result.problem))
+            raise self._error(result.refuser) if result.refuser else ProviderUnavailable(printable(result.problem))
+        self._accepted = login.pin
         self._refused.remove()
 
-    def _hashed(self, pin: str, salt: bytes) -> bytes:
-        text = f"{self._settings.token}\n{pin}".encode()
-        return salt + hashlib.scrypt(text, salt=salt, n=2**14, r=8, p=1, dklen=16)
+    def _stored(self) -> _Refusal | None:
+        if not (record := self._refused.read()):
+            return None
+        try:
+            refuser = msgspec.json.decode(record[_HASH_BYTES:], type=Refuser)
+        except ValueError:  # release 0.3.0 has stored only the hash
+            refuser = Refuser()
+        return _Refusal(record[:_HASH_BYTES], self._settings.token, refuser)
 
-    def _refusal(self) -> ProviderUnavailable:
+    def _error(self, refuser: Refuser) -> ProviderUnavailable:
+        other = refuser.server
+        again = f"first let {other} try it, then {self._refused.removal}" if other else self._refused.removal
         return ProviderUnavailable(
-            f'the token "{self._settings.token}" has refused the PIN in {self._settings.pin_file}, and it is not tried '
-            f"again; write the right one into that file. To try the same one once more, {self._refused.removal}"
+            f'the token "{self._settings.token}" has refused the PIN in {self._settings.pin_file}'
+            f"{f' when {other} tried it' if other else ''}, and it is not tried again; write the right one into that "
+            f"file. To try the same one once more, {again}"
         )
+
+
+def _hashed(token: str, pin: str, salt: bytes) -> bytes:
+    return salt + hashlib.scrypt(
+        f"{token}\n{pin}".encode(), salt=salt, n=2**14, r=8, p=1, dklen=_HASH_BYTES - _SALT_BYTES
+    )

@@ -1,41 +1,45 @@
 """Runs the children that load the module. A child that hangs is killed, and the next job starts another one.
 
-Each key that signs has a child of its own, and so has every other job. So making a key delays no leaf, the problem of one
-key does not affect another one, and a module that caches the list of its objects sees a new key.
+Each key that signs has a child of its own, and so has every other job. So the problem of one key does not affect
+another one, a module that caches the list of its objects sees a new key, and only the device limits what runs at a time.
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import signal
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
 import msgspec
 
-from caserver.common.environment import Clock, Entropy, Workers, wait_at_most, within
+from caserver.common.environment import Clock, Entropy, Workers, wait_at_most
 from caserver.common.text.quoting import printable
 from caserver.errors import ProviderUnavailable
 from caserver.server.config.device_settings import DeviceSettings
-from caserver.server.providers.pkcs11.jobs import Job, Result, Sign
+from caserver.server.providers.pkcs11.jobs import Job, Login, Result, Sign
+from caserver.server.providers.pkcs11.output import last_words
 from caserver.server.providers.pkcs11.pin import Pin
+from caserver.server.providers.pkcs11.timeouts import Timeouts
+from caserver.server.providers.ports import Sharers
 
 IDLE = 20.0  # seconds without a signature after which a child ends
 _LEAVE = 2.0  # seconds in which a child may close its session
 _SECRET_VARIABLES = ("CASERVER_", "CONSUL_", "VAULT_", "BAO_")  # the module gets all others, because vendors use some
-_OUTPUT_MAX = 200  # characters of a child's last line in a message
+_TURN_WAIT = 2.0  # seconds for which a PIN that has worked waits for the logins of other servers; leaves may be waiting
 _decode = msgspec.json.Decoder(Result).decode
 
-_Ask = Callable[[Job], Awaitable[Result]]
+_Ask = Callable[[Login], Awaitable[Result]]
 
 
 class ModuleProcesses:
-    """Implements ``Module`` with children."""
+    """Implements ``Module`` and ``SharedDevice`` with children."""
 
     def __init__(
         self,
@@ -54,6 +58,18 @@ class ModuleProcesses:
         self._one_login = asyncio.Lock()  # so that a wrong PIN is tried once
         self._signers: dict[tuple[str, bytes], _Child] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._timeouts = Timeouts(settings, clock, self._others_made_key)
+        self._login_timeout, self.key_timeout = settings.login_timeout, settings.key_timeout
+        self.sharers: Sharers | None = None
+
+    @property
+    def key_made_ago(self) -> float:
+        """Seconds since this server was last making a key; 0 while it does."""
+        return self._timeouts.key_made_ago
+
+    async def refusal(self) -> bytes:
+        """Return the record of a PIN that the token has refused to this server; empty if there is none."""
+        return await self._workers.run(self._pin.refusal)
 
     async def run(self, jobs: Sequence[Job]) -> list[Result]:
         """Return the results of jobs for one key; without a job, only log in."""
@@ -80,7 +96,7 @@ class ModuleProcesses:
             raise ProviderUnavailable(
                 "python-pkcs11 is not installed; install caserver with its extra: caserver[pkcs11]"
             )
-        child = _Child(self._clock, idle=IDLE if key else 0.0)
+        child = _Child(self._clock, self._timeouts, idle=IDLE if key else 0.0)
         task = asyncio.get_running_loop().create_task(child.serve(self._environ, self._log_in))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -90,19 +106,29 @@ class ModuleProcesses:
 
     async def _log_in(self, ask: _Ask) -> None:
         async with self._one_login:
-            login = await self._workers.run(self._pin.login)
-            await self._workers.run(self._pin.note, login, await ask(login))
+            pin = await self._workers.run(self._pin.read)
+            is_new = self._pin.is_new(pin)
+            wait = 2 * self._login_timeout if is_new else _TURN_WAIT
+            async with (
+                self.sharers.login_turn(wait, is_new_pin=is_new) if self.sharers else nullcontext({}) as refusals
+            ):
+                login = await self._workers.run(self._pin.login, pin, refusals)
+                await self._workers.run(self._pin.note, login, await ask(login))
+
+    async def _others_made_key(self, seconds: float) -> bool:
+        return self.sharers is not None and await self.sharers.made_key_within(seconds)
 
 
 class _Child:
     """One process. It gets jobs as they come, and answers them in order."""
 
-    def __init__(self, clock: Clock, *, idle: float) -> None:
-        self._clock, self._idle = clock, idle
+    def __init__(self, clock: Clock, timeouts: Timeouts, *, idle: float) -> None:
+        self._clock, self._timeouts, self._idle = clock, timeouts, idle
         self._process: asyncio.subprocess.Process | None = None
         self._waiting: deque[tuple[Sequence[Job], asyncio.Future[list[Result]]]] = deque()
         self._has_work = asyncio.Event()
-        self._last_output = ""
+        self._output: int | None = None  # the file into which it prints
+        self._pin = ""
         self.is_ready = False  # it has logged in
         self.has_hung = False  # another attempt would take as long
         self.has_ended = False
@@ -118,14 +144,14 @@ class _Child:
     async def serve(self, environ: Mapping[str, str], log_in: Callable[[_Ask], Awaitable[None]]) -> None:
         """Start the process, and pass its answers on, until it fails or is idle."""
         failure, pipe = ProviderUnavailable("this server stops"), asyncio.subprocess.PIPE
-        output: asyncio.Task[None] | None = None
         try:
             command = (sys.executable, "-P", "-m", f"{__package__}.module")
+            self._output = os.memfd_create("output of the module")
+            fcntl.fcntl(self._output, fcntl.F_SETFL, os.O_APPEND)
             # In its own session, it does not get the signals of the server's terminal.
             self._process = await asyncio.create_subprocess_exec(
-                *command, stdin=pipe, stdout=pipe, stderr=pipe, env=environ, start_new_session=True
+                *command, stdin=pipe, stdout=pipe, stderr=self._output, env=environ, start_new_session=True
             )
-            output = asyncio.ensure_future(self._keep_last_output())
             await log_in(self._ask)
             self.is_ready = True
             self._send([job for jobs, _ in self._waiting for job in jobs])
@@ -139,7 +165,9 @@ class _Child:
             for _, answer in self._waiting:
                 if not answer.done():
                     answer.set_exception(failure)
-            await self._end(output)
+            if self._output is not None:
+                os.close(self._output)
+            await self._end()
 
     async def _pass_answers(self) -> None:
         while self._waiting:
@@ -156,7 +184,8 @@ class _Child:
                 self._has_work.clear()
                 await wait_at_most(self._clock, self._idle, self._has_work.wait())
 
-    async def _ask(self, job: Job) -> Result:
+    async def _ask(self, job: Login) -> Result:
+        self._pin = job.pin
         self._send([job])
         return await self._result(job)
 
@@ -167,29 +196,25 @@ class _Child:
     async def _result(self, job: Job) -> Result:
         process = self._process
         try:
-            line = (
-                await within(self._clock, job.seconds, process.stdout.readline()) if process and process.stdout else b""
+            return _decode(
+                await self._timeouts.answer(job, process.stdout.readline) if process and process.stdout else b""
             )
-            return _decode(line)
-        except TimeoutError:
+        except ProviderUnavailable as exc:
             self.has_hung = True
-            raise ProviderUnavailable(f"the module gave no answer within {job.seconds} s") from None
+            raise ProviderUnavailable(f"{exc.detail}{self._last_words()}") from None
         except ValueError:
             if process is not None:
                 await wait_at_most(self._clock, _LEAVE, process.wait())
             status = None if process is None else process.returncode
-            how = signal.strsignal(-status) if status and status < 0 else self._last_output or f"status {status}"
-            raise ProviderUnavailable(f"the module has crashed ({how})") from None
+            how = signal.strsignal(-status) if status and status < 0 else f"status {status}"
+            raise ProviderUnavailable(f"the module has crashed ({how}){self._last_words()}") from None
 
-    async def _keep_last_output(self) -> None:
-        """Read what the module prints. It would block on a full pipe, and must not write into the log."""
-        while self._process and self._process.stderr and (piece := await self._process.stderr.read(4096)):
-            if lines := piece.decode(errors="replace").strip().splitlines():
-                self._last_output = printable(lines[-1][:_OUTPUT_MAX])
+    def _last_words(self) -> str:
+        return "" if self._output is None else last_words(self._output, self._pin)
 
-    async def _end(self, output: asyncio.Task[None] | None) -> None:
+    async def _end(self) -> None:
         process = self._process
-        if process is None or process.stdin is None or output is None:
+        if process is None or process.stdin is None:
             return
         process.stdin.close()
         try:
@@ -199,4 +224,3 @@ class _Child:
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)  # with the helpers of the module, which hold the pipes
             await wait_at_most(self._clock, _LEAVE, process.wait())  # a call in the kernel may never return
-            output.cancel()

@@ -6,6 +6,7 @@ Step 9 of a leaf: sign the leaves.
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -18,7 +19,7 @@ from caserver.pki.given_chain import read_chain
 from caserver.pki.keys import public_key_fault
 from caserver.server.providers.builtin.provider import BuiltinProvider
 from caserver.server.providers.pkcs11.device import NOT_SET_UP, Device
-from caserver.server.providers.ports import Inspection, OpenKey
+from caserver.server.providers.ports import Inspection, OpenKey, Prepared
 from caserver.server.state.settings.config_reader import quoted
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.views.held_keys import key_of
@@ -35,12 +36,18 @@ class DeviceProvider(BuiltinProvider):
     async def inspect(self) -> Inspection:
         """Check the device, and the operator's key and root if the configuration names them."""
         if not self._device.is_set_up:
-            raise InvalidConfig(f"Provider: the leader cannot use pkcs11: {NOT_SET_UP}. Do so on every server")
+            leader = f"the leader {self._device.server}".rstrip()
+            raise InvalidConfig(f"Provider: {leader} cannot use pkcs11: {NOT_SET_UP}. Do so on every server")
         name, root = self._configuration.key_name, self._root
         if not self._configuration.custody.own:
             await self._device.check(*((name.label, key_of(root.pem)) if name and root else ("", b"")))
         found = await super().inspect()
         return replace(found, warnings=(*found.warnings, *self._warnings))
+
+    async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
+        """Return the root, with the warnings about a new key."""
+        prepared = await super().prepare(now=now, epoch=epoch)
+        return replace(prepared, warnings=tuple(dict.fromkeys((*prepared.warnings, *self._warnings))))
 
     async def _given_key(self) -> OpenKey | None:
         name = self._configuration.key_name
@@ -61,7 +68,9 @@ class DeviceProvider(BuiltinProvider):
     async def _new_key(self, key_type: str, bits: int) -> OpenKey:
         if self._configuration.key_name is None:
             raise ProviderRefused("the change has no name for the new key")
-        return await self._device.create(self._configuration.key_name, key_type, bits)
+        key = await self._device.create(self._configuration.key_name, key_type, bits)
+        self._warnings = key.warnings
+        return key
 
 
 def _keys_in(root_cert: str) -> list[bytes]:

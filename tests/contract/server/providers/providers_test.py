@@ -1,4 +1,4 @@
-"""Contract of all providers: the built-in one, PKCS#11 with SoftHSM, and Vault with real servers."""
+"""Contract of all providers: the built-in one, PKCS#11 with three real modules, and Vault with real servers."""
 
 from __future__ import annotations
 
@@ -27,11 +27,12 @@ from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain
-from tests.testkit.programs import openssl, softhsm
+from tests.testkit.programs import openssl, tokens
 from tests.testkit.programs.vault import VaultLab, listed, now, order
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
 KINDS = ("consul", "pkcs11", "vault")
+OTHER_MODULES = ("pkcs11 tpm2", "pkcs11 opencryptoki")  # "pkcs11" alone is SoftHSM
 
 
 def programs(*kinds: str) -> tuple[str, ...]:
@@ -40,12 +41,14 @@ def programs(*kinds: str) -> tuple[str, ...]:
 
 def case(*values: str):
     """Mark a case that needs a program that does not come with the Python packages."""
-    return pytest.param(*values, marks=[pytest.mark.program] if {"pkcs11", "hashicorp"} & {*values} else [])
+    return pytest.param(
+        *values, marks=[pytest.mark.program] if {"pkcs11", "hashicorp", *OTHER_MODULES} & {*values} else []
+    )
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "subject" in metafunc.fixturenames:
-        cases = [case(kind, each) for kind in KINDS for each in programs(kind)]
+        cases = [case(kind, each) for kind in (*KINDS, *OTHER_MODULES) for each in programs(kind)]
         metafunc.parametrize(("subject", "vault_server"), cases, indirect=True)
 
 
@@ -92,13 +95,16 @@ async def subjects(vault: VaultLab, tmp_path: Path) -> AsyncIterator[Callable[[s
     async with AsyncExitStack() as stack:
 
         @cache
-        def module() -> Module:
-            softhsm.require()
-            processes = softhsm.SoftHSM(tmp_path / "hsm").access("n1").processes()
+        def module(name: str) -> Module:
+            processes = stack.enter_context(tokens.started(name, tmp_path / name)).access("n1").processes()
             stack.push_async_callback(processes.close)
             return processes
 
-        yield lambda kind: Subject(kind, vault, module)
+        def subject(name: str) -> Subject:
+            kind, _, token = name.partition(" ")
+            return Subject(kind, vault, lambda: module(token or "softhsm"))
+
+        yield subject
 
 
 @pytest.fixture
@@ -232,7 +238,8 @@ async def test_a_later_leader_signs_with_the_same_keys(subject: Subject) -> None
 @pytest.mark.quick(cases=5)
 @pytest.mark.parametrize(
     ("old_kind", "new_kind", "vault_server"),
-    [case(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)],
+    [case(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)]
+    + [case(each, each, "openbao") for each in OTHER_MODULES],
     indirect=["vault_server"],
 )
 @pytest.mark.parametrize(("old_key", "new_key"), [(("ec", 256), ("rsa", 2048)), (("rsa", 2048), ("ec", 256))])

@@ -244,6 +244,7 @@ _SIMPLE = (
     health.ReadProblems(),
     cluster.ReadAudit(1),
     cluster.CheckKey("consul"),
+    cluster.ReadDeviceUse(),
     cluster.AdmitRestore(),
     federation.ReadPartners(),
     receipts.ExchangeReceipts(_PAGE),

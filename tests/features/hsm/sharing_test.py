@@ -1,0 +1,87 @@
+"""Turns for logins, and the time that a job gets while a key is made."""
+
+import asyncio
+import math
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from caserver.errors import NotLeader, ProviderUnavailable
+from caserver.server.authority.device_sharing import DeviceSharing
+from caserver.server.config.device_settings import DeviceSettings
+from caserver.server.providers.pkcs11.jobs import Sign
+from caserver.server.providers.pkcs11.timeouts import Timeouts
+from caserver.server.raft.ports import Leadership
+from tests.testkit.doubles.fakes import ManualClock
+
+NAMES = ("n1", "n2", "n3")
+
+
+async def logins(*, level=4, delays=(0, 0, 0), down=(), takes=None):
+    """Let each server log in once; return name, start and the servers whose refusals it knew."""
+    clock, servers, refusals, begun = ManualClock(), {}, {}, []
+
+    async def ask(name, request):
+        if name in down:
+            raise NotLeader("no connection")
+        await clock.sleep(0.01)
+        answer = await servers[name].answer(None, request)
+        await clock.sleep(0.01)
+        return answer
+
+    async def log_in(name, delay):
+        async def refusal():
+            return refusals.get(name, b"")
+
+        peers = {other: False for other in NAMES if other != name}  # all have just started
+        log = SimpleNamespace(
+            state=SimpleNamespace(level=level), leadership=Leadership(name, "n2", 1, name == "n2", peers=peers)
+        )
+        device = SimpleNamespace(refusal=refusal, key_made_ago=math.inf)
+        servers[name] = DeviceSharing(log, device, ask=ask, clock=clock)
+        await clock.sleep(delay)
+        async with servers[name].login_turn(5, is_new_pin=True) as known:
+            begun.append((name, clock.monotonic() - start, sorted(known)))
+            await clock.sleep((takes or {}).get(name, 0.3))
+            refusals[name] = b"wrong"
+
+    start = clock.monotonic()
+    work = asyncio.gather(*(log_in(name, delay) for name, delay in zip(NAMES, delays, strict=True) if name not in down))
+    while not work.done():
+        await clock.advance(0.5)
+    work.result()
+    return begun
+
+
+@pytest.mark.parametrize("delays", [(0, 0, 0), (0.015, 0.005, 0), (0.1, 0.025, 0), (0, 0.32, 0.31)])
+async def test_each_server_knows_the_results_of_all_earlier_logins(delays):
+    begun = await logins(delays=delays)
+
+    assert [known for _, _, known in begun] == [sorted(name for name, _, _ in begun[:at]) for at in range(3)]
+
+
+async def test_a_server_that_is_down_or_hangs_in_its_login_blocks_no_other_for_long():
+    (_, (name, at, _)) = await logins(down=["n3"], takes={"n1": 15})
+
+    assert (name, round(at)) == ("n2", 5)
+
+
+async def test_below_level_4_the_leader_logs_in_first_and_the_others_follow_by_name():
+    assert [(name, round(at)) for name, at, _ in await logins(level=3)] == [("n2", 0), ("n1", 3), ("n3", 6)]
+
+
+@pytest.mark.parametrize(("key_until", "fails_at"), [(-10, 3), (7, 12), (math.inf, 45)])
+async def test_a_signature_gets_its_whole_time_after_the_key_of_another_server(key_until, fails_at):
+    clock = ManualClock()
+    start = clock.monotonic()
+
+    async def others_made_key(seconds):
+        return clock.monotonic() - start - key_until < seconds
+
+    timeouts = Timeouts(DeviceSettings(Path(), "mesh", Path()), clock, others_made_key)
+    answer = asyncio.ensure_future(timeouts.answer(Sign("", b"", "", b""), asyncio.Event().wait))
+    while not answer.done():
+        await clock.advance(3)
+
+    assert (type(answer.exception()), round(clock.monotonic() - start)) == (ProviderUnavailable, fails_at)
