@@ -15,12 +15,12 @@ from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, format_time, load_certificate
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
-from caserver.pki.java_paths import common_name_fault, java_warning, reading_faults
 from caserver.pki.name_constraints import readable_limits
 from caserver.pki.operator_root import dns_name_faults, operator_chain
 from caserver.server.authority.grants.claims import require_claims_allowed, template_warnings
 from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, SameRoot, bridge
+from caserver.server.authority.rotation.chain_proof import java_warnings
 from caserver.server.authority.rotation.former_roots import distrust_warnings
 from caserver.server.authority.rotation.intent import Intent
 from caserver.server.authority.rotation.path_limits import limit_warnings
@@ -176,7 +176,7 @@ def _warnings(decision: _Decision) -> Iterator[str]:
     if decision.has_new_chain:
         yield from _chain_warnings(state, new, way, now)
         yield from limit_warnings(new)
-        yield from _java_warnings(new, rotation)
+        yield from java_warnings(state, new, way, wanted.effective.leaf_domains, now)
     if rotation is None or rotation.cross_signed:
         yield from _lifetime_warnings(state, wanted, stored, now)
     yield from name_warnings(state, stored.effective, wanted.effective, now)
@@ -196,14 +196,6 @@ def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[str]:
     has_new_names = decision.stored.effective.naming != decision.intent.configuration.effective.naming
     if decision.has_new_chain or has_new_names:
         yield from pods.lines()
-
-
-def _java_warnings(new: Lineage, rotation: RootChange | None) -> tuple[str, ...]:
-    """Apply Java's rules for names to the given certificates. The proof adds those that do not exist yet."""
-    copy = (new.root,) if new.root and rotation and rotation.cross_signed else ()
-    fault = common_name_fault([*map(load_certificate, (*new.given, *copy))])
-    lone = (new.root,) if new.root and not new.given else ()  # ``strict_warnings`` covers a chain
-    return tuple(map(java_warning, filter(None, (fault, *reading_faults(map(load_certificate, lone))))))
 
 
 def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfiguration, now: int) -> tuple[str, ...]:
