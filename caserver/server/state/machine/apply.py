@@ -21,6 +21,7 @@ from msgspec.structs import asdict, replace
 
 from caserver.server.state.machine.acl_apply import apply_acl, without_expired
 from caserver.server.state.machine.device_keys import with_released_keys
+from caserver.server.state.machine.edits import with_edits
 from caserver.server.state.machine.expiry import kept_until, may_prune
 from caserver.server.state.machine.federation_apply import apply_partner, raise_sequence, refresh_partner
 from caserver.server.state.machine.grants_apply import (
@@ -97,6 +98,8 @@ def apply(state: CAState, command: Command) -> Step:
     after, result = _STEPS[type(command)](state, command)
     if not isinstance(command, IssueLeaves) and after.restored_index == state.restored_index:
         after = with_released_keys(state, after, command.at)
+    if not isinstance(command, IssueLeaves):
+        after = with_edits(state, after, command)
     return after if after.configuration is state.configuration else with_freed_templates(state, after), result
 
 

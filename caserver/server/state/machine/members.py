@@ -125,6 +125,8 @@ MEMBERS: Mapping[str, Member] = {
     ),
     # A client may repeat a request from before the restore.
     "requests": Member(restore=Source.CLUSTER, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    # The times of edits are evidence against a thief, who can choose the snapshot.
+    "edits": Member(restore=Source.CLUSTER, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "restoring": Member(restore=Source.EMPTY, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "roots": Member(
         restore=restored_roots,

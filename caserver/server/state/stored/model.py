@@ -13,6 +13,7 @@ from msgspec import UNSET, UnsetType, structs
 
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.custody import Custody, Keeper
+from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.federation import BundleSequence, Federation
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
@@ -372,6 +373,7 @@ class CAState(Value, frozen=True):
     jwt: JWTIssuer | UnsetType = UNSET
     sequence: BundleSequence | UnsetType = UNSET
     inheritance: Inheritance | UnsetType = UNSET
+    edits: Edits | UnsetType = UNSET
 
     @property
     def level(self) -> int:

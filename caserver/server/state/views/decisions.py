@@ -1,11 +1,13 @@
 """The decisions in a state. A new backup is due when they change.
 
-Leaves, logins, request IDs and the leader's work in progress are no decisions. A new member of the state counts as a decision, unless it is named here.
+Leaves, logins, request IDs, the times of edits and the leader's work in progress are no decisions.
+A new member of the state counts as a decision, unless it is named here.
 """
 
 from __future__ import annotations
 
 from immutables import Map
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.server.state.machine.federation_apply import without_reports
@@ -45,4 +47,6 @@ def decisions(state: CAState, access: int) -> Decisions:
     acl = replace(state.acl, tokens=Map(), hosts=Map(), by_hash=Map(), next_expiry=None, index=0, derived=None)
     roots = tuple(replace(root, leaf_not_after_max=0, live_by_hour=Map()) for root in state.roots)
     idle = replace(state, index=Index(0), leaves_index=Index(0), ledger=Ledger(), requests=Map(), restoring=None)
-    return replace(without_reports(idle), acl=acl, roots=roots, change=None, epoch_given=0, cleanups=()), access
+    return replace(
+        without_reports(idle), acl=acl, roots=roots, change=None, epoch_given=0, cleanups=(), edits=UNSET
+    ), access

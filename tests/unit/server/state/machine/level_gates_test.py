@@ -58,7 +58,7 @@ def test_a_restore_at_the_first_level_has_no_rule_for_later_members():
 
     after = restored_state(cluster, snapshot, NOW)
 
-    assert [name for name in later if getattr(after, name) != getattr(snapshot, name)] == ["raised_to"]
+    assert [name for name in later if getattr(after, name) != getattr(snapshot, name)] == ["raised_to", "edits"]
 
 
 @pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL))
