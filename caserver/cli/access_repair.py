@@ -13,6 +13,7 @@ from caserver.cli.acl import ACL
 from caserver.cli.api import api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.management import ANONYMOUS, is_management, managing_policies, read_access
+from caserver.cli.out_files import warn_of_file
 from caserver.cli.output import complain, say
 from caserver.client.client import variable
 from caserver.common.files import replacing
@@ -40,7 +41,7 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
             raise CommandFailed(f"The cluster does not know the token in {given}; see `caserver help lost-token`")
         is_continued = new not in ("", old)
         if not is_continued:
-            with replacing(pending) as file:
+            with replacing(pending, is_own=lambda data: data == path.read_bytes(), tell=warn_of_file) as file:
                 clone = using(path).call("Failed to create the new token", "PUT", "token", old, "clone", document={})
                 file.write(f"{clone['SecretID']}\n".encode())
             new = clone["AccessorID"]

@@ -58,6 +58,13 @@ def test_a_refusal_leaves_the_file_as_it_is(file, answers, says, capsys):
     assert tokens(file) == {"token": "old-secret"}
 
 
+def test_an_unknown_token_at_the_name_of_the_new_one_is_set_aside(file):
+    file.with_name("token.next").write_text("of-another-cluster\n")
+
+    assert replace(file, OLD, UNKNOWN, NEW, DELETED)[0] == 0
+    assert sorted(tokens(file).values()) == ["new-secret", "of-another-cluster"]
+
+
 def test_an_empty_file_is_named_as_the_fault(file, capsys):
     file.write_text("\n")
 
