@@ -18,8 +18,13 @@ if TYPE_CHECKING:
 _INITIAL = "Initial Management Token"
 
 
-def unreachable_partners(api: API) -> list[str]:
-    """Return a warning for each caserver whose confirmation a revocation would wait for in vain."""
+def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
+    """Return a warning for each caserver whose confirmation a revocation would wait for in vain.
+
+    ``warnings`` are those of its plan. They name the partners that confirm, so other clusters need no further request.
+    """
+    if not any("partners" in each for each in warnings):
+        return []
     with suppress(CommandFailed):
         return [
             f"the last fetch from the partner {each['TrustDomain']} has failed ({each['Error']}). The revocation waits "
