@@ -14,9 +14,9 @@ from grpclib.client import Channel, UnaryStreamMethod
 from grpclib.exceptions import GRPCError
 
 from caserver.client.client import ClientError
+from caserver.client.condition import SteadyCondition
 from caserver.client.leaf import Identities, Leaf, TrustBundle, read_leaf
 from caserver.client.model.bundles import Bundles, Partner
-from caserver.client.runtime import SteadyCondition
 from caserver.client.spiffe_messages import (
     BUNDLES_PATH,
     SECURITY_HEADER,

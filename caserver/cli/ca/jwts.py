@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import format_flag, show, table, warn
-from caserver.common import cloud_limits
+from caserver.pki import cloud_limits
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"
 _FAILURE = "Error changing the issuer"

@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection, Iterator
 from urllib.parse import urlsplit
 
-from caserver.common.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
 from caserver.errors import InvalidRequest
+from caserver.pki.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
 from caserver.pki.spiffe import ServiceID
 from caserver.server.config.addresses import is_ip
 from caserver.server.state.machine.ledger import leaves
