@@ -211,6 +211,7 @@ def assemble(
         problems=lambda: (*problems(), *authority.problems_of_others(named=True)),
         certificates=certificates,
         record=audit.changed_by_caller,
+        degraded=lambda: [(each.code, each.reason) for each in health.readiness().degraded],
     )
     dispatcher = Dispatcher(
         log,
@@ -275,7 +276,7 @@ def assemble(
         clock=clock,
         workers=workers,
     )
-    health = Health(
+    health: Health = Health(
         log,
         raft,
         clock=clock,

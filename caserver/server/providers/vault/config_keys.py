@@ -14,10 +14,10 @@ from contextlib import suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.text import pem
+from caserver.common.text import forms
 from caserver.common.text.fields import REDACTED, Fields, Secret, fold
 from caserver.common.text.text_files import NotAPath, checked_path
-from caserver.pki.certificates import holds_certificates
+from caserver.pki.certificates import certificates_fault
 from caserver.server.providers.vault.settings import (
     AUTH_KINDS,
     PARAM_PREFIX,
@@ -46,7 +46,9 @@ def read(fields: Fields) -> VaultConfiguration:
         texts[name] = (texts[name] or "").strip("/")
     address, ca_cert = texts["address"], texts["ca_cert"]
     with suppress(ValueError):  # ``Completion`` reports it
-        ca_cert = ca_cert and "".join(pem.certificates(ca_cert)).strip()  # it is public, and a file may also have a key
+        ca_cert = (
+            ca_cert and "".join(forms.certificates(ca_cert)).strip()
+        )  # it is public, and a file may also have a key
     token = fields.secret("Token")
     values: dict[str, object] = {
         **texts,
@@ -294,8 +296,8 @@ class Completion(Struct, frozen=True):
         if (complete.cert_file is None) != (complete.key_file is None):
             missing = "CertFile" if complete.cert_file is None else "KeyFile"
             self.reader.fault(missing, "is missing beside the other", "give both, or neither")
-        if complete.ca_cert is not None and not holds_certificates(complete.ca_cert):
-            self.reader.fault("CACert", "holds no certificate that can be read", "give certificates in PEM")
+        if complete.ca_cert is not None and (fault := certificates_fault(complete.ca_cert)):
+            self.reader.fault("CACert", "holds no certificate that can be read", fault)
 
     def _check_files(self, complete: VaultConfiguration) -> None:
         stored = {} if self.stored is None else self.stored.files

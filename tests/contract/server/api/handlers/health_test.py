@@ -67,3 +67,12 @@ async def test_a_distrusted_root_is_a_problem_until_it_is_withdrawn(
 
         assert await asyncio.to_thread(main, command.split(), environ) == 0
         assert await problems(world) == {}
+
+
+async def test_the_health_of_the_cluster_has_the_problems_of_the_other_servers() -> None:
+    async with running(dev=False, node="n2", certificate=(START - timedelta(20), START + timedelta(1))) as world:
+        found = json.loads((await world.fetch("GET", "/v1/operator/autopilot/health")).text)["Degraded"]
+
+    assert [(each["Code"], each["Reason"][:6]) for each in found] == [
+        ("CertificateExpires", f"on {name}:") for name in ("n1", "n3")
+    ]
