@@ -37,6 +37,7 @@ from caserver.pki.paths import oid_problems
 
 BUNDLE_MAX = 64 << 10  # bytes of all roots and keys as DER
 _KEY_ID_MAX = 256  # characters
+_PROOFS_MAX = 8  # CAs that are tried with each root of another trust domain
 _SHOWN = 3  # faults in one message
 REFUSED = "has a root that programs would refuse"
 _TYPES = ("EC", "RSA")
@@ -137,8 +138,10 @@ def section_of(text: str, domain: str | None) -> tuple[forms.Section, list[str]]
     A list of bundles is never merged: each of its trust domains could then sign the identities of this one.
     """
     found = forms.sections(text)
-    own = [each for each in found if domain in (each.domain, None)] or [each for each in found if not each.domain]
-    others = first_few([printable(each.domain[:255]) or "an unnamed one" for each in found if each not in own], 3)
+    name = domain if any(each.domain == domain for each in found) else ""
+    own = [each for each in found if domain is None or each.domain == name]
+    names = [each.domain for each in found if domain is not None and each.domain != name]
+    others = first_few([printable(each[:255]) or "an unnamed one" for each in names], 3)
     if not own:
         raise ValueError(f"it is of {others or 'no trust domain'}, not of {domain}; check -trust-domain and the source")
     if len(own) > 1:
@@ -215,7 +218,8 @@ def own_roots(roots: Sequence[bytes], owner: Owner) -> tuple[tuple[bytes, ...], 
     accepted = {owner.domain, *(owner.upstreams or ())}
     if owner.upstreams is None and len({frozenset(each) for each in names.values()}) == 1:
         accepted |= names[roots[0]]
-    own = [found[der] for der in roots if owner.domain in names[der]]
+    own = [each for der, each in found.items() if owner.domain in names[der] and each.issuer != each.subject]
+    own = own[:_PROOFS_MAX]
     foreign = [der for der in roots if names[der] and accepted.isdisjoint(names[der])]
     foreign = [der for der in foreign if not any(is_issued_by(each, found[der]) for each in own)]
     reasons = [

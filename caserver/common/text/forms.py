@@ -20,6 +20,7 @@ from msgspec import Struct
 from caserver.common.text import pem, untrusted_json
 
 _VALUES_MAX = 200_000  # in JSON; a partner may have thousands of JWT keys
+_JOINED_MAX = 1000
 _MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
@@ -30,7 +31,7 @@ _STARTS = (
     (rb"~~\xa0\x03\x02\x01", "CERTIFICATE"),
     (rb"~\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", "PKCS7"),
     (rb"~~\x02\x01\x00\x30(?:\x00|" + _LENGTH + rb"\x31)", "CERTIFICATE REQUEST"),
-    (rb"~~(?:\x02\x01\x01)?~\x06.{9,600}?\x31.{9,300}?(?<!\x30\x1e)(?<!Z)\x17\x0d[0-9]{12}Z", "X509 CRL"),
+    (rb"~~(?:\x02\x01\x01)?~\x06.{9,600}?\x31.{9,300}?(?<!\x30[\x1e\x20])(?<!Z)\x17\x0d[0-9]{12}Z", "X509 CRL"),
     (rb"~~\x02.{2,22}~\x06", "CERTIFICATE"),  # of version 1
     (rb"~\x02\x01\x03~\x06", "PKCS12"),
     (rb"~\x02\x01[\x00\x01]~\x06", "PRIVATE KEY"),
@@ -109,11 +110,12 @@ def binary_as_pem(raw: bytes) -> str | None:
     if label is None:
         return None
     found = ""
-    while raw.strip():  # Go joins certificates in DER, and a shell may add a line end
+    for _ in range(_JOINED_MAX):  # Go joins certificates in DER
         _, _, rest = _first(raw)
         found += _block(_label(raw) or "CERTIFICATE", raw[: len(raw) - len(rest)])
-        raw = rest
-    return found
+        if not (raw := rest).strip():  # a shell may add a line end
+            return found
+    raise WrongForm(f"it has more than {_JOINED_MAX} parts in DER")
 
 
 def _label(der: bytes) -> str | None:
@@ -295,7 +297,7 @@ def _unpacked(block: pem.Block) -> list[str]:
 def _allows_tls(settings: bytes) -> bool:
     """Read the purposes that OpenSSL appends. A system's bundle also lists the CAs that it distrusts in this form."""
     _, rest, _ = _first(settings)
-    while rest:
+    for _ in (_SEQUENCE, _REJECTED):  # each list is optional, and they come first
         tag, purposes, rest = _first(rest)
         if tag in (_SEQUENCE, _REJECTED) and any(each in purposes for each in _FOR_TLS) == (tag == _REJECTED):
             return False
