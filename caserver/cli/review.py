@@ -181,9 +181,9 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
             errors.append(str(exc))
     try:
         # After the objects: an edit during the review must not leave its object marked as unchanged.
-        record = since and _read_record(api, since)
+        record = _read_record(api, since) if since else None
     except CommandFailed as exc:
-        record = since and _Record(since)
+        record = _Record(since) if since else None
         errors.append(str(exc))
     try:
         problems = _health(parsed, environ)
