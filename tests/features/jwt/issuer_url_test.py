@@ -1,14 +1,19 @@
 """The issuer URL: mistakes in it, the limits of clouds, and a server that is gone."""
 
+import json
+
 import jwt
 import pytest
 
 from caserver.cli import main
+from caserver.cli.api import API
+from caserver.cli.ca.issuer_check import check_issuer
+from caserver.cli.flags import Parsed
 from caserver.server.authority.jwts.issuer_url import lost_server
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.partners import Side
 from tests.contract.revoking import read
-from tests.testkit.doubles.fake_ca import FakeCA, serving
+from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
 
 ISSUER, URL = "/v1/connect/ca/jwt-issuer", "https://id.example.org"
 
@@ -83,3 +88,15 @@ def test_a_proxy_is_not_taken_for_a_lost_server(url, options, is_lost):
     cluster = {"names": ["ca1"], "ports": [8501], "has_all_names": True, "servers": 3}
 
     assert bool(lost_server(url, **cluster | options)) == is_lost
+
+
+def test_doctor_warns_of_a_lost_server_and_needs_no_issuer():
+    ca, lost = FakeCA(), lost_server("https://old:8501", names=["ca1"], ports=[8501], has_all_names=True, servers=3)
+    ca.routes[ISSUER] = lambda *_: json.dumps({"Warnings": [lost]}).encode()
+    with serving(ca) as address:
+        api = API(Parsed(), {"CONSUL_HTTP_ADDR": address})
+        (check,) = check_issuer(api)
+        ca.routes[ISSUER] = lambda *_: Refusal(404, "unknown")
+
+        assert check_issuer(api) == []
+    assert ("names no server" in check.result, "jwt-issuer enable" in check.remedy, check.is_warning) == (True,) * 3
