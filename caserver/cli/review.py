@@ -168,9 +168,11 @@ def _objects(rows: list[Row], unread: list[str], record: _Record | None) -> list
 
 
 def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads the certificate library
+
     api, rows, record, problems = API(parsed, environ), list[Row](), None, None
     answer = api.call("Error reading the roots", "GET", f"{_CA}/roots", query={"stale": ""})
-    now = server_now(answer.headers) or datetime.now(UTC)
+    now = server_now(answer.headers) or SystemClock().now()
     since = _since(parsed.text("since"), now) if "since" in parsed.given else None
     unread, errors = list[str](), list[str]()
     for kinds, read in _readers(api, ACL(parsed, environ)).items():
