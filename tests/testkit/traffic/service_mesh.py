@@ -148,7 +148,7 @@ def service_mesh(
     ``prepared`` sets up the host of a service, and returns more settings for its agent.
     """
     config = {"LeafDNSNames": ["{service}.mesh.internal"]}
-    reply = server.put(CONFIGURATION, {"Provider": "consul", "Config": config}, token=token)
+    reply = server.request("PATCH", CONFIGURATION, {"Config": config}, token=token)
     assert reply.status == HTTPStatus.OK, reply.text
     with ExitStack() as stack:
         hosts = stack.enter_context(two_hosts(addresses, servers))

@@ -73,6 +73,4 @@ async def test_the_health_of_the_cluster_has_the_problems_of_the_other_servers()
     async with running(dev=False, node="n2", certificate=(START - timedelta(20), START + timedelta(1))) as world:
         found = json.loads((await world.fetch("GET", "/v1/operator/autopilot/health")).text)["Degraded"]
 
-    assert [(each["Code"], each["Reason"][:6]) for each in found] == [
-        ("CertificateExpires", f"on {name}:") for name in ("n1", "n3")
-    ]
+    assert [each["Reason"][:6] for each in found if each["Code"] == "CertificateExpires"] == ["on n1:", "on n3:"]

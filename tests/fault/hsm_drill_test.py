@@ -1,0 +1,110 @@
+"""A drill on each real module: a restored copy rotates and revokes on the token of the original, and both keep their traffic."""
+
+import io
+import json
+import os
+import shutil
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from caserver.server.node import archive
+from caserver.server.state.machine.codec import decode_state
+from tests.fault.company_root_test import connect_ca, succeeded
+from tests.fault.hsm_test import new_leaf, saved_state
+from tests.testkit.processes.cluster import SLOW_POLL, Cluster, keygen, wait_for
+from tests.testkit.programs import openssl, tokens
+from tests.testkit.programs.examples import hurried
+from tests.testkit.traffic.service_mesh import NGINX, service_mesh
+from tests.testkit.trials.fortnight.peers import Files, Server, accepts
+
+PAUSE, HANDSHAKES = 0.5, 2  # seconds between the connections of a client, and their number after each step
+DESTROYED_WITHIN = 150  # seconds; a leader destroys nothing during its first minute
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
+
+
+@contextmanager
+def on_token(hsm, directory, names, secret, *, backup=None):
+    settings = {"snapshot": {"dir": str(directory / "backups")}}
+    cluster = Cluster(directory, names, connect={"ca_provider": "pkcs11"}, settings=settings, secret=secret, grows=True)
+    hsm.attach(cluster)
+    for node in cluster:
+        node.extra = (f"-restore={backup}",) if backup else ()
+    with cluster:
+        yield cluster.start_ready()
+
+
+@contextmanager
+def with_traffic(cluster):
+    with ExitStack() as stack:
+        addresses = [stack.enter_context(hurried(node)) for node in cluster]
+        yield stack.enter_context(service_mesh(cluster.leader(), addresses, pause=PAUSE, servers=(NGINX,)))
+
+
+def active_label(cluster):
+    return saved_state(cluster).active_root.key_name.label
+
+
+def newest_backup(cluster):
+    """Return a copy of the newest automatic backup of the first server, once that has the active root."""
+    node, root = cluster.nodes[0], saved_state(cluster).active_root.id
+
+    def current():
+        path = max((cluster.directory / "backups").glob(f"*-{node.name}-*.snap"), key=lambda each: each.name[-11:])
+        state = decode_state(archive.read(io.BytesIO(path.read_bytes()))[1])
+        return shutil.copy(path, cluster.directory) if [each.id for each in state.roots] == [root] else None
+
+    return wait_for("a backup with the active root", current, poll=SLOW_POLL)
+
+
+def rotate_and_revoke(cluster, mesh, *flags):
+    """Return what ``revoke`` has printed."""
+    node, former = cluster.nodes[-1], mesh.issuers()
+    succeeded(connect_ca(node, "rotate"))
+    mesh.wait_until_left(former)
+    stolen, web = Files.of(mesh.shop.files("shop")), Server(mesh.web.files("web"), mesh.web.port(NGINX))
+    assert accepts(web, stolen)
+
+    done = connect_ca(node, "revoke", "-service=shop", "-settle=1s", *flags)
+
+    assert (done.returncode, accepts(web, stolen)) == (0, False), done.stderr
+    assert accepts(web, Files.of(mesh.shop.files("shop")))
+    mesh.wait_for_handshakes(HANDSHAKES, mesh.clients.counts())
+    return done.stdout + done.stderr
+
+
+def signs(cluster, directory):
+    return openssl.accepts(directory, new_leaf(cluster.nodes[0])["CertPEM"], saved_state(cluster).active_root.pem)
+
+
+def kept_keys(cluster):
+    checks = json.loads(connect_ca(cluster.nodes[0], "doctor", "-format=json").stdout)["Checks"]
+    assert {each["Name"] for each in checks if each["Remedy"] and not each["IsWarning"]} <= {"holders"}, (
+        checks
+    )  # they have ended
+    return {each["Result"].split()[1] for each in checks if each["Name"] == "cleanups"}
+
+
+@pytest.mark.parametrize("kind", tokens.KINDS)
+def test_a_drill_on_a_restored_copy_costs_the_original_no_key(kind, tmp_path):
+    secret = keygen()
+    with (
+        tokens.started(kind, tmp_path / "hsm") as hsm,
+        on_token(hsm, tmp_path / "original", ("n1", "n2", "n3"), secret) as original,
+    ):
+        with with_traffic(original) as mesh:
+            assert "earlier backup then signs nothing" in rotate_and_revoke(original, mesh)
+        needed = active_label(original)
+
+        with on_token(hsm, tmp_path / "copy", ("drill",), secret, backup=newest_backup(original)) as copy:
+            with with_traffic(copy) as mesh:
+                printed = rotate_and_revoke(copy, mesh, "-force")  # the hosts of the original never come
+                assert f"leaves {needed} in the device" in printed
+            left = sorted((needed, active_label(copy)))  # each cluster destroys its own former keys
+            wait_for("the cleanups", lambda: len(hsm.labels()) <= 2 or None, within=DESTROYED_WITHIN, poll=2.0)
+            assert (hsm.labels(), needed in kept_keys(copy), kept_keys(original)) == (left, True, set())
+
+        assert signs(original, tmp_path)
+        with on_token(hsm, tmp_path / "restored", ("new",), secret, backup=newest_backup(original)) as restored:
+            assert (active_label(restored), signs(restored, tmp_path)) == (needed, True)
