@@ -10,6 +10,8 @@ bounds the answers that wait. A client that does not read its answer is disconne
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -333,6 +335,9 @@ class Connection(asyncio.BufferedProtocol):
     def _abort(self) -> None:
         """End the connection at once. Length or chunks tell the client that its answer is incomplete."""
         self._release()
+        if (raw := self.transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # a reset; otherwise the kernel keeps the unsent bytes for minutes
+                raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.transport.abort()
 
     def _end(self, *, is_last: bool) -> None:
@@ -431,7 +436,7 @@ class Connection(asyncio.BufferedProtocol):
             self.hang_up()
             self._timer = self._loop.call_later(LINGER_SECONDS, self._watch)
         else:
-            self.transport.abort()  # the answer would never leave
+            self._abort()  # the answer would never leave
 
 
 def bare_answer(status: HTTPStatus) -> bytes:
