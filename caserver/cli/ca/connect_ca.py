@@ -103,7 +103,7 @@ def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len({*parsed.arguments, name} - {"true"}) > 1:  # as in `-stale true`
         raise UsageError("give one CSR; run the command once for each file")
     try:  # a private key in the same file must not be sent
-        csr = pem.only(text_of(name, "CSR file"), pem.REQUEST_LABELS, "CSR").pem
+        csr = pem.only(text_of(name, "CSR file", may_be_der=True), pem.REQUEST_LABELS, "CSR").pem
     except ValueError as exc:
         raise CommandFailed(f"Error reading CSR file: {name}: {exc}; give one CSR in PEM") from exc
     terms = {member: parsed.text(member.lower()) for member in ("Service", "TTL") if member.lower() in parsed.given}

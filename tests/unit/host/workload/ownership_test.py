@@ -112,7 +112,10 @@ def test_own_versions_go_after_the_settings_and_the_roots_have_changed(web, host
     password.write_text("the second")
     write(replace(web, pkcs12_password_file=password, key_mode=0o640), host)
     write(web, host)
-    renew(web, Host("web"), 3)
+    renew(web, host, 1)
+    host.add_root()
+    host.withdraw()
+    renew(web, host, 3)
     remove_versions(web, ())
 
     assert (kept(web.directory), caplog.text) == ({}, "")
