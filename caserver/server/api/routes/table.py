@@ -53,6 +53,7 @@ from caserver.server.api.handlers import (
     ca_status,
     connect_ca,
     denials,
+    edits,
     grants,
     holders,
     nodes,
@@ -390,6 +391,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     _report("/v1/operator/upgrade", upgrade.get_upgrade, upgrade.UpgradeStatus, *FRESHNESS),
     _action("/v1/operator/upgrade/finish", upgrade.finish_upgrade, cluster.FinishUpgrade, upgrade.UpgradeStatus),
+    Route("GET", "/v1/operator/edits", edits.get_edits, MANAGEMENT, answer=edits.LatestEdits, parameters=FRESHNESS),
     _report("/v1/operator/keyring", operator.get_keyring, Keyring, *FRESHNESS),
     _report(
         "/v1/operator/audit",

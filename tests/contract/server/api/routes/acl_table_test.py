@@ -116,6 +116,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("DELETE", "/v1/operator/raft/peer"): Line("operator:write"),
     ("PUT", "/v1/operator/raft/transfer-leader"): Line("operator:write"),
     ("POST", "/v1/operator/raft/transfer-leader"): Line("operator:write"),
+    ("GET", "/v1/operator/edits"): Line("acl:write"),
     ("GET", "/v1/operator/audit"): Line("operator:read"),
     ("GET", "/v1/operator/autopilot/health"): Line("operator:read"),
     ("GET", "/v1/operator/autopilot/configuration"): Line("operator:read"),
