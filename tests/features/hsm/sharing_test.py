@@ -85,3 +85,16 @@ async def test_a_signature_gets_its_whole_time_after_the_key_of_another_server(k
         await clock.advance(3)
 
     assert (type(answer.exception()), round(clock.monotonic() - start)) == (ProviderUnavailable, fails_at)
+
+
+async def test_a_signature_waits_while_the_device_signs_with_another_key():
+    clock = ManualClock()
+    timeouts = Timeouts(DeviceSettings(Path(), "mesh", Path()), clock, lambda _: asyncio.sleep(0, False))
+    waiting = asyncio.ensure_future(timeouts.answer(Sign("new", b"", "", b""), asyncio.Event().wait))
+    for _ in range(5):
+        await clock.advance(2)
+        await timeouts.answer(Sign("old", b"", "", b""), lambda: asyncio.sleep(0))
+
+    assert not waiting.done()
+    await clock.advance(6)
+    assert isinstance(waiting.exception(), ProviderUnavailable)

@@ -37,8 +37,11 @@ static char *path(const char *name) {
 static int is_set(const char *name) { return access(path(name), F_OK) == 0; }
 
 static int take_device(void) {
-    int device = is_set("serial") ? open(path(".."), O_RDONLY) : -1;
-    if (device >= 0) flock(device, LOCK_EX);
+    if (!is_set("serial")) return -1;
+    int next = open(path("../tokens"), O_RDONLY), device = open(path(".."), O_RDONLY);
+    flock(next, LOCK_EX); /* so that no process takes the device twice in a row while another one waits */
+    flock(device, LOCK_EX);
+    close(next);
     return device;
 }
 

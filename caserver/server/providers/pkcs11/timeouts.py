@@ -1,4 +1,4 @@
-"""How long a job may take. Some devices do one thing at a time, so a job may have to wait for a new key first."""
+"""How long a job may take. Some devices do one thing at a time, so a job may have to wait for others first."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Timeouts:
         """``others_made_key`` returns whether another server was making a key within the given last seconds."""
         self._settings, self._clock, self._others_made_key = settings, clock, others_made_key
         self._making = 0  # keys
-        self._made_at = -math.inf  # monotonic
+        self._made_at = self._signed_at = -math.inf  # monotonic
 
     @property
     def key_made_ago(self) -> float:
@@ -33,27 +33,31 @@ class Timeouts:
     async def answer(self, job: Job, read: Callable[[], Awaitable[T]]) -> T:
         """Return the result of ``read``, which may be cancelled and called again; ProviderUnavailable if it is late."""
         settings = self._settings
+        if isinstance(job, Sign):
+            answer = await self._within("sign_timeout", settings.sign_timeout, read, extra=settings.key_timeout)
+            self._signed_at = self._clock.monotonic()
+            return answer
         if not isinstance(job, Create):
-            limit = (
-                ("sign_timeout", settings.sign_timeout)
-                if isinstance(job, Sign)
-                else ("login_timeout", settings.login_timeout)
-            )
-            return await self._within(*limit, read, behind_key=settings.key_timeout)
+            return await self._within("login_timeout", settings.login_timeout, read, extra=settings.key_timeout)
         self._making += 1
         try:
-            return await self._within("key_timeout", settings.key_timeout, read, behind_key=0.0)
+            return await self._within("key_timeout", settings.key_timeout, read, extra=0.0)
         finally:
             self._making, self._made_at = self._making - 1, self._clock.monotonic()
 
-    async def _within(self, setting: str, seconds: float, read: Callable[[], Awaitable[T]], *, behind_key: float) -> T:
-        """The time starts anew while the cluster makes a key, for at most ``behind_key`` seconds."""
-        last_start = self._clock.monotonic() + seconds + behind_key
+    async def _within(self, setting: str, seconds: float, read: Callable[[], Awaitable[T]], *, extra: float) -> T:
+        """The time starts anew while the device is known to do other work, for at most ``extra`` seconds."""
+        last_start = self._clock.monotonic() + seconds + extra
         while True:
             try:
                 return await within(self._clock, seconds, read())
             except TimeoutError:
-                may_wait = behind_key and self._clock.monotonic() < last_start
-                if not (may_wait and (self.key_made_ago < seconds or await self._others_made_key(seconds))):
+                may_wait = extra and self._clock.monotonic() < last_start
+                if not (may_wait and await self._was_busy(seconds)):
                     limit = f"{seconds:g} s (connect.pkcs11.{setting})"
                     raise ProviderUnavailable(f"the module gave no answer within {limit}") from None
+
+    async def _was_busy(self, seconds: float) -> bool:
+        """Signatures of other servers do not count: they would hide a module that hangs only here."""
+        ago = min(self.key_made_ago, self._clock.monotonic() - self._signed_at)
+        return ago < seconds or await self._others_made_key(seconds)
