@@ -13,10 +13,10 @@ from caserver.common.settings.sources import excess_mode
 from caserver.common.text.fields import Fields
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import path_setting
+from caserver.server.config.device_timeouts import KEY_TIMEOUT, LOGIN_TIMEOUT, SIGN_TIMEOUT
 from caserver.server.config.reader import ConfigReader
 
-SIGN_TIMEOUT, LOGIN_TIMEOUT, KEY_TIMEOUT = 3.0, 15.0, 40.0  # seconds
-_KEY_TIMEOUT_MAX = 90.0  # a whole change of the CA has 120 s
+_KEY_TIMEOUT_MAX = 90.0  # seconds; a whole change of the CA has 120 s
 _EXAMPLES = {"module": "/usr/lib/softhsm/libsofthsm2.so", "token": "mesh", "pin_file": "/etc/caserver/pin"}
 
 

@@ -9,7 +9,7 @@ from typing import ClassVar
 
 from msgspec import Struct
 
-from caserver.server.config.device_settings import KEY_TIMEOUT, LOGIN_TIMEOUT, SIGN_TIMEOUT
+from caserver.server.config.device_timeouts import KEY_TIMEOUT, LOGIN_TIMEOUT, SIGN_TIMEOUT
 
 
 class _Job(Struct, frozen=True, tag=True):

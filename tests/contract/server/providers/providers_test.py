@@ -48,7 +48,8 @@ def case(*values: str):
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "subject" in metafunc.fixturenames:
-        cases = [case(kind, each) for kind in (*KINDS, *OTHER_MODULES) for each in programs(kind)]
+        others = () if "_names_" in metafunc.function.__name__ else OTHER_MODULES  # a module sees no names
+        cases = [case(kind, each) for kind in (*KINDS, *others) for each in programs(kind)]
         metafunc.parametrize(("subject", "vault_server"), cases, indirect=True)
 
 
