@@ -6,7 +6,10 @@ Name: caserver
 Version: @VERSION@
 Release: @REVISION@
 Summary: Replicated certificate authority for service meshes
+# rpm demands this field. caserver has no licence; the file NOTICES.txt has those of the bundled software.
 License: LicenseRef-None
+Group: System Environment/Daemons
+Packager: @MAINTAINER@
 AutoReqProv: no
 Requires: libc.so.6(GLIBC_@GLIBC@)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)
 Requires: coreutils, findutils, grep
@@ -15,6 +18,7 @@ Recommends: ca-certificates, logrotate
 %description
 The server, the workload agent and the command line, with their own Python.
 The package starts nothing; see "caserver help".
+caserver has no licence. NOTICES.txt has those of the bundled software.
 
 %install
 cp -a %{staged}/usr %{buildroot}/
@@ -32,4 +36,12 @@ activate
 %defattr(-, root, root, -)
 /usr/bin/caserver
 /usr/lib/caserver
-/usr/share/doc/caserver
+%dir /usr/share/doc/caserver
+%doc /usr/share/doc/caserver/BUNDLED.txt
+%doc /usr/share/man/man1/caserver.1.gz
+%dir /usr/share/licenses/caserver
+%license /usr/share/licenses/caserver/NOTICES.txt
+
+%changelog
+* @DATE@ @MAINTAINER@ - @VERSION@-@REVISION@
+- Release @VERSION@. "caserver help releases" says how releases differ.

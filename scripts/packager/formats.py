@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+import gzip
 import hashlib
 import platform
 import re
 import shutil
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from email.utils import format_datetime
 from pathlib import Path
 
 from scripts.packager.elf import GLIBC
-from scripts.packager.release import BUNDLED
+from scripts.packager.notices import BUNDLED, NOTICES
 from scripts.packager.tools import FILES, run
 
+MAINTAINER = (
+    "caserver maintainers <maintainers@caserver.invalid>"  # the project has no address; RFC 2606 reserves this one
+)
+# Debian Policy 12.5: a copyright file refers to the system's copy of this licence.
+_APACHE = re.compile(
+    r"Apache License\s+Version 2\.0, January 2004.*?or\s+additional\s+liability\.(\s+END OF TERMS AND CONDITIONS)?",
+    re.DOTALL,
+)
+_COMMON_APACHE = "The Apache License, Version 2.0: see /usr/share/common-licenses/Apache-2.0."
 _DEBIAN_NAMES = {"x86_64": "amd64", "aarch64": "arm64"}
 _RELEASES = FILES / "releases.sh"
 _SCRIPTS = {
@@ -32,17 +44,23 @@ class Packer:
     out: Path
     scratch: Path
     compress: bool = True
+    maintainer: str = MAINTAINER
+    date: datetime = field(default_factory=lambda: datetime.now(UTC))
 
     def deb(self) -> Path:
         """Return the new package for Debian and Ubuntu."""
         staged, architecture = self._stage("deb"), _DEBIAN_NAMES[platform.machine()]
+        documents = staged / "usr/share/doc/caserver"
+        _write(documents / "copyright", _APACHE.sub(_COMMON_APACHE, (self.release / NOTICES).read_text("utf-8")))
+        _write(documents / "changelog.Debian.gz", self._filled("changelog", DATE=format_datetime(self.date)))
+        _write(staged / "usr/share/lintian/overrides/caserver", self._filled("lintian-overrides"))
         files = [each for each in sorted(staged.rglob("*")) if each.is_file()]
         sums = "".join(f"{_digest(each, 'md5')}  {each.relative_to(staged)}\n" for each in files)
         size = sum(each.stat().st_size for each in files) // 1024
         control = staged / "DEBIAN"
         control.mkdir()
         (control / "md5sums").write_text(sums)  # for `dpkg --verify`
-        (control / "control").write_text(self._filled("control", ARCHITECTURE=architecture, KIB=str(size)))
+        _write(control / "control", self._filled("control", ARCHITECTURE=architecture, KIB=str(size)))
         for name, line in _SCRIPTS.items():
             (control / name).write_text(f"#!/bin/sh\n{_RELEASES.read_text()}\n{line}\n")
             (control / name).chmod(0o755)
@@ -54,7 +72,9 @@ class Packer:
     def rpm(self) -> Path:
         """Return the new package for RHEL, Fedora and SUSE."""
         spec = self.scratch / "caserver.spec"
-        spec.write_text(self._filled(spec.name, RELEASES=_RELEASES.read_text().replace("%", "%%")))
+        scripts, staged = _RELEASES.read_text().replace("%", "%%"), self._stage("rpm")
+        _write(spec, self._filled(spec.name, RELEASES=scripts, DATE=f"{self.date:%a %b %d %Y}"))
+        _place(self.release / NOTICES, staged / "usr/share/licenses/caserver", 0o644)
         file = self.out / f"caserver-{self.version}-{self.revision}.{platform.machine()}.rpm"
         macros = {
             "_topdir": self.scratch / "rpmbuild",
@@ -62,7 +82,7 @@ class Packer:
             "_rpmfilename": file.name,
             "_buildhost": "localhost",
             "_binary_payload": "w6.xzdio" if self.compress else "w0.gzdio",
-            "staged": self._stage("rpm"),
+            "staged": staged,
         }
         run("rpmbuild", "-bb", "--quiet", *(f"--define={name} {value}" for name, value in macros.items()), spec)
         return file
@@ -101,16 +121,28 @@ class Packer:
         """Return a new directory with the files of a package."""
         usr = self._copy(self.scratch / name / "usr", "package")
         _place(self.release / BUNDLED, usr / "share/doc/caserver", 0o644)
+        _write(usr / "share/man/man1/caserver.1.gz", self._filled("caserver.1"))
         return usr.parent
 
     def _filled(self, name: str, **more: str) -> str:
-        values = {"VERSION": self.version, "REVISION": str(self.revision), "GLIBC": GLIBC, **more}
+        values = {
+            "VERSION": self.version,
+            "REVISION": str(self.revision),
+            "GLIBC": GLIBC,
+            "MAINTAINER": self.maintainer,
+            **more,
+        }
         return re.sub(r"@([A-Z]+)@", lambda word: values[word[1]], (FILES / name).read_text())
 
 
 def _place(file: Path, directory: Path, mode: int) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     shutil.copyfile(file, directory / file.name).chmod(mode)
+
+
+def _write(file: Path, text: str) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_bytes(gzip.compress(text.encode(), mtime=0) if file.suffix == ".gz" else text.encode())
 
 
 def _digest(file: Path, algorithm: str = "sha256") -> str:

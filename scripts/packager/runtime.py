@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from scripts.packager import notices
 from scripts.packager.elf import GLIBC
 from scripts.packager.tools import FILES, BuildFailed, run
 
@@ -19,16 +20,6 @@ _CREATE = ("micromamba", "create", "--yes", "--override-channels", "--channel=co
 _HEAD = "# Made by scripts/package --lock; do not edit. Machine, package of conda-forge, SHA-256.\n"
 # OpenSSL reads its settings and modules below the prefix that is written into it. Only root may write there.
 _PREFIX = "/usr/lib/caserver"
-
-
-@dataclass(frozen=True, slots=True)
-class Component:
-    """A program or library of another project."""
-
-    name: str
-    version: str
-    licence: str
-    source: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +34,12 @@ class Runtime:
         """Return the interpreter."""
         return self.directory / f"bin/python{PYTHON}"
 
-    def origin(self, file: Path) -> tuple[Component, Path]:
-        """Return the package that has this file, and the directory with its licences."""
+    def origin(self, file: Path) -> notices.Component:
+        """Return the package that has this file."""
         (record,) = (each for each in self.records if str(file.relative_to(self.directory)) in each["files"])
-        component = Component(record["name"], record["version"], record["license"], "conda-forge")
-        return component, Path(record["extracted_package_dir"], "info/licenses")
+        directory = Path(record["extracted_package_dir"], "info/licenses")
+        found = notices.read(directory.rglob("*"), directory)
+        return notices.Component(record["name"], record["version"], record["license"], "conda-forge", found)
 
 
 def _pin(record: Mapping[str, Any]) -> str:

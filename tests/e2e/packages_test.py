@@ -1,5 +1,6 @@
 """The packages of ``scripts/package``, built without compression, on hosts with systemd."""
 
+import gzip
 import os
 import re
 import shutil
@@ -8,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.packager import elf, release, runtime
+from scripts.packager import elf, notices, release, runtime
 from scripts.packager.formats import Packer
 from scripts.packager.tools import BuildFailed
 from tests.testkit.builders.web_certs import WebCA
@@ -93,7 +94,7 @@ def launcher(built):
 def small(tmp_path):
     """A release in which ``tail`` stands in for Python: it prints the launcher, and with -f it goes on running."""
     require("dpkg-deb", "rpmbuild")
-    for name in ("bin/caserver-python", PAGE, release.BUNDLED):
+    for name in ("bin/caserver-python", PAGE, notices.BUNDLED, notices.NOTICES):
         (tmp_path / "release" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "release" / name).write_text("older")
     shutil.copy(hosts.TREE / "usr/bin/tail", tmp_path / "release/bin/caserver-python")
@@ -159,6 +160,34 @@ def test_all_files_belong_to_root_whoever_has_built_them(way, lister, small, tmp
 
     assert len(rows) > 5
     assert [row for row in rows if not re.match(r"([d-]rw.r-.r-.|lrwxrwxrwx) +(\d+ )?root[/ ]+root ", row)] == []
+
+
+def output(*command):
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+def test_the_deb_has_copyright_changelog_and_a_maintainer(small, tmp_path):
+    apache = Path("/usr/share/common-licenses/Apache-2.0")
+    if not apache.exists():
+        pytest.skip("needs the licence texts of Debian")
+    (small / notices.NOTICES).write_text(f"Copyright one\n{apache.read_text()}Copyright two\n")
+    file, documents = pack(small, "deb", 1, tmp_path), tmp_path / "files/usr/share/doc/caserver"
+    output("dpkg-deb", "--extract", file, tmp_path / "files")
+
+    maintainer = output("dpkg-deb", "--field", file, "Maintainer").strip()
+    assert re.fullmatch(r"[\w ]+ <\w+@caserver\.invalid>", maintainer)
+    changelog = gzip.decompress((documents / "changelog.Debian.gz").read_bytes()).decode()
+    assert re.fullmatch(rf"caserver \(0\.3\.0-1\) .+\n\n  \* .+\n\n -- {maintainer}  \w+, .+ \+0000\n", changelog)
+    text = (documents / "copyright").read_text()
+    assert re.fullmatch(rf"(?s)Copyright one\s+[^\n]+{apache}\.\s+APPENDIX.+Copyright two\n", text)
+    output("sh", "-n", tmp_path / "files/usr/bin/caserver")
+
+
+def test_the_rpm_marks_its_notices_and_has_a_changelog(small, tmp_path):
+    query = ("rpm", "--query", "--package", pack(small, "rpm", 1, tmp_path))
+
+    assert output(*query, "--licensefiles") == "/usr/share/licenses/caserver/NOTICES.txt\n"
+    assert "@caserver.invalid> - 0.3.0-1\n- Release 0.3.0." in output(*query, "--changelog")
 
 
 def test_no_uncommitted_file_gets_into_a_package(tmp_path):
@@ -272,13 +301,16 @@ def test_no_binary_reads_from_the_directory_of_the_build(built):
 
 
 def test_the_list_of_bundled_software_is_complete(built):
-    rows = [line.split() for line in (built / release.BUNDLED).read_text().partition("\n\n")[2].splitlines()]
+    rows = [line.split() for line in (built / notices.BUNDLED).read_text().partition("\n\n")[2].splitlines()]
     listed = {(re.sub(r"[-_.]", "-", name.lower()), version) for name, version, *_ in rows}
     from_conda = {name for name, _, source, *_ in rows if source == "conda-forge"}
 
     assert listed >= set(re.findall(r"^([\w.-]+)==([\w.]+)", (ROOT / "requirements.lock").read_text(), re.MULTILINE))
     assert from_conda >= {"python", "openssl", "libzlib", "libexpat"}
-    assert from_conda == {each.parent.name for each in built.glob("licences/*/*")}
+    texts = (built / notices.NOTICES).read_text()
+    with_notice = set(re.findall(r"=\n(\S+) \S+ \((?:conda-forge|wheel)\)\nLicence: .+\n\n--- .+\n\n\s*\S", texts))
+    assert with_notice == {name for name, _, source, *_ in rows if source != "part"}
+    assert {"abseil", "pybind11", "pyo3"} <= {name for name, _, source, *_ in rows if source == "part"}
     assert ["part", "of", "cryptography"] in [row[2:5] for row in rows if row[0] == "openssl"]
 
 
