@@ -213,16 +213,3 @@ def java_warning(fault: str) -> str:
 def _has_other_encoding(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     """Java compares names as text. Our check of the signature needs equal bytes, and so does Go."""
     return certificate.issuer.public_bytes() != issuer.subject.public_bytes()
-
-
-def reading_faults(authorities: Iterable[x509.Certificate]) -> Iterator[str]:
-    """Name each reason why Java cannot load a certificate."""
-    return (f"{_named(each)} {problem}" for each in authorities for problem in reading_problems(each))
-
-
-def common_name_fault(path: _Path) -> str | None:
-    """Return the first name of a CA that Java does not permit."""
-    try:
-        return next(_name_faults(path, ()), None)
-    except Undecided:
-        return None

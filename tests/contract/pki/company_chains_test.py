@@ -5,19 +5,24 @@ from __future__ import annotations
 import os
 
 import pytest
+from cryptography import x509
 from msgspec.structs import replace
 
+from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki.certificates import load_certificate
 from caserver.pki.dns_names import dns_names
 from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.operator_root import operator_root_faults
 from caserver.pki.paths import go_warnings
 from caserver.pki.proof import java_refusal
+from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import InstallChain, MakeCSR
 from tests.contract.pki.verifiers_test import Question, go_errors, java_errors, needs_go, needs_java
 from tests.testkit.builders import mesh
 from tests.testkit.builders.company_chains import Chains
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN
 from tests.testkit.keys import private_key
+from tests.testkit.rigs import nodes
 from tests.testkit.seeds import seeded
 
 CHAINS = int(os.environ.get("TEST_CHAINS", "400"))
@@ -61,3 +66,29 @@ def test_there_is_a_warning_exactly_if_go_rejects_the_chain(accepted):
 
 def test_the_handshakes_with_openssl_refuse_nothing_that_a_dry_run_accepts(accepted):
     assert [(failures, each) for each in accepted if (failures := each.proof())] == []
+
+
+@needs_java
+async def test_install_chain_and_its_dry_run_warn_exactly_if_java_rejects_the_leaves():
+    """A cross-signed copy of the root follows the chain. After the first installation, so does the former chain."""
+    questions, warnings = [], []
+    for number in range(CHAINS // 20):
+        async with nodes.leading_node() as node:
+            chains = Chains(seeded(number), nodes.TRUST_DOMAIN, node.clock.now())
+            for _ in range(3):
+                csr = x509.load_pem_x509_csr((await node.execute(Caller(), MakeCSR())).csr.encode())
+                chain = "".join(chains.draw(csr.public_key()))
+                try:
+                    plans = [await node.change(InstallChain(chain, dry_run=each)) for each in (True, False)]
+                except (InvalidConfig, ProviderRefused):
+                    continue
+                planned, done = ([each for each in plan.warnings if "Java" in each] for plan in plans)
+                assert planned == done
+                (leaf,) = await node.sign("web")
+                roots, now = [each.pem for each in node.state.roots], int(node.clock.now().timestamp())
+                questions.append(Question(nodes.split_chain(leaf.chain_pem), roots, now))
+                warnings.append(done)
+
+    verdicts = zip(java_errors(questions), warnings, questions, strict=True)
+    assert [each for each in verdicts if bool(each[0]) != bool(each[1])] == []
+    assert 0 < warnings.count([]) < len(warnings)
