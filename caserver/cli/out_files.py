@@ -13,6 +13,7 @@ from typing import BinaryIO
 
 from caserver.cli.output import complain
 from caserver.common.files import IsOwn, replacing
+from caserver.common.memory_file import file_in_memory
 
 _LINKS_MAX = 40  # as the kernel
 _MARK = "user.caserver.output"  # an extended attribute
@@ -32,7 +33,7 @@ def output_file(path: Path, is_own: IsOwn, *, mode: int = 0o600) -> Iterator[Bin
         with replacing(path, mode=mode, is_own=is_own, tell=warn_of_file) as file:
             yield file
         return
-    with os.fdopen(os.memfd_create("output"), "w+b") as file:  # nothing is sent after an error
+    with os.fdopen(file_in_memory("output"), "w+b") as file:  # nothing is sent after an error
         yield file
         file.seek(0)
         number = _descriptor(path)  # opened again, a redirected output would have an offset of its own

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
+from caserver.common.memory_file import file_in_memory
 from caserver.common.text import forms, pem
 from caserver.common.text.fields import Secret
 from caserver.pki.certificates import uri_sans
@@ -168,18 +169,11 @@ def _trust(context: ssl.SSLContext, ca_pems: Iterable[str]) -> None:
 
 def _load_identity(context: ssl.SSLContext, cert_chain_pem: str, key_pem: Secret) -> None:
     clean = "".join((pem.private_key(key_pem.reveal()), *forms.certificates(cert_chain_pem)))
-    descriptor = _file_in_memory()
+    descriptor = file_in_memory("identity")
     with os.fdopen(descriptor, "wb") as memory:
         memory.write(clean.encode())
         memory.flush()
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-
-
-def _file_in_memory() -> int:
-    """Open a new file without a name, which never reaches a disk."""
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create("identity", os.MFD_CLOEXEC)
-    return os.open("/dev/shm", os.O_TMPFILE | os.O_RDWR, 0o600)  # noqa: S108 - Python was built for an old glibc
 
 
 def peer_uri(connection: ssl.SSLObject | ssl.SSLSocket) -> str | None:

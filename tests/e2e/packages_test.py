@@ -40,6 +40,17 @@ for each in pkgutil.walk_packages(caserver.__path__, "caserver."):
     if each.name != "caserver.__main__":
         importlib.import_module(each.name)
 """
+FIND_MISSING = """
+import ast, importlib, pathlib, sys
+modules = "os socket signal fcntl errno select resource time ssl mmap termios".split()
+for file in pathlib.Path(sys.argv[1]).rglob("*.py"):
+    tree = ast.parse("" if file.name == "memory_file.py" else file.read_text())  # that one asks first
+    imported = {one.name for each in ast.walk(tree) if isinstance(each, ast.Import) for one in each.names} & set(modules)
+    for each in ast.walk(tree):
+        if isinstance(each, ast.Attribute) and getattr(each.value, "id", "") in imported:
+            if not hasattr(importlib.import_module(each.value.id), each.attr):
+                print(file, each.value.id, each.attr)
+"""
 
 
 def require(*programs):
@@ -277,6 +288,11 @@ def test_every_module_finds_its_imports_and_none_is_written(built):
     subprocess.run([built / "bin/caserver-python", "-c", IMPORT_ALL], check=True)
 
     assert set(built.rglob("*")) == before
+
+
+def test_the_bundled_python_has_every_system_call_and_constant_that_the_code_names(built):
+    """It was built with the headers of an old system."""
+    assert output(built / "bin/caserver-python", "-c", FIND_MISSING, ROOT / "caserver") == ""
 
 
 def test_the_program_ignores_the_python_of_its_user(launcher, tmp_path):

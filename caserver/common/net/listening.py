@@ -30,6 +30,7 @@ OPENING_SECONDS = 10.0
 GRACE_SECONDS = 1.0
 MANY = 64  # connections or overlapping handshakes; the memory of fewer is not worth any processor time
 _BACKLOG = 1024
+_TCP_NOTSENT_LOWAT = 25  # of Linux; the Python of the packages has no name for it
 _UNSENT_MAX = 128 << 10  # bytes that the kernel keeps for a client that does not read; by default they are megabytes
 _CAN_NARROW = can_narrow()  # a later Python may change the private parts of asyncio
 _READ_BYTES = 64 << 10
@@ -192,7 +193,7 @@ class Listening:
 
         if listening.family != socket.AF_UNIX:
             with contextlib.suppress(OSError):  # connections inherit it; some sandboxes lack the option
-                listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_MAX)
+                listening.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_MAX)
         self._acceptors.append(Acceptor(listening, self._admit, failed, drops_closed=self._tls is not None))
 
     def _admit(self, connection: socket.socket, address: Any) -> None:
