@@ -110,6 +110,7 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
 
     for folder in ("cluster", "lost"):  # each has its own management token
         assert first.run(f". {folder}/admin.env; caserver acl token list > /dev/null; {ROOTS} -format=pem") == before
+    assert "from before the restore still work" in first.run(f". cluster/admin.env; {DOCTOR}")
     first.run("cp lost/management.token old.token")
 
     first.run("\n".join(end_tokens))

@@ -9,6 +9,7 @@ from math import ceil, inf
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, say_now
+from caserver.cli.ca.notices import unreachable_partners
 from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, escaped, format_flag, say
 from caserver.cli.waiting import pause
@@ -47,6 +48,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
     if parsed.switch(DRY_RUN.name):
         report = send({**query, "plan": "true"})
+        report = {**report, "Warnings": [*unreachable_partners(api, report["Warnings"]), *report["Warnings"]]}
         say(as_json(report) if is_json else _plan_text(escaped(report), force=parsed.switch("force")))
         return 0
     run = Run(send, pause, complain if is_json else say_now, force=parsed.switch("force"), settle=settle)

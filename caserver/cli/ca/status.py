@@ -12,8 +12,9 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
+from caserver.cli.ca.notices import problems_of_leader
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
-from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table
+from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table, warn
 from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -33,6 +34,7 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
         watch(api, pause, as_json=parsed.text("format") == "json")
     answer = api.call(_FAILURE, "GET", _STATUS, query={"stale": ""})  # it must work without a leader, too
     show(parsed, answer.json(), lambda found: status_text(found, server_now(answer.headers)))
+    warn(problems_of_leader(api) if answer.json().get("Leader") else [])
 
 
 def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) -> None:

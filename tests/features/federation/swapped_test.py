@@ -52,3 +52,16 @@ async def test_the_list_shows_what_the_partner_reads_of_itself(net, run):
         assert f"CAs of HTTPS: {side.world.node.https_ca.fingerprints[0][:32]}\n" in text
         assert f"roots: {der_fingerprint(*side.roots)[:32]}\n" in text
     assert "addresses: https://eu.test:8501" in theirs
+
+
+async def test_the_status_and_the_plan_of_a_revocation_name_a_partner_that_does_not_answer(net, run):
+    us, eu = net.hosts["us.test"], await net.cluster("eu")
+    read(await eu.add(us))
+    read(await us.add(eu))
+    assert "has failed" not in await run("connect ca revoke -all -dry-run")
+
+    net.cut.add("eu.test")
+    await net.clock.advance(3 * ROUND_TRIP)
+
+    assert f"the last fetch from the partner {eu.domain} has failed" in await run("connect ca revoke -all -dry-run")
+    assert "Warning: PartnerBundleStale" in await run("connect ca status")

@@ -26,7 +26,7 @@ Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active
 
 UNKNOWN_PAST = (
     "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
-    "and delete tokens, hosts, partners and used join tokens again (`caserver help restore`)"
+    "and delete tokens, hosts, partners and used join tokens again; restart pods that have leaves of a signer (`caserver help restore`)"
 )
 
 
@@ -193,7 +193,7 @@ def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[str]:
     """Warn if running services depend on a root or host that the restore removes."""
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
-        yield "proxies may reject leaves under a root that vanishes, until their services have new ones"
+        yield "proxies may reject leaves under a root that vanishes, until their services have new ones; pods need a restart for that"
     if "host" in vanishing:
         yield "a host that vanishes gets no new leaf until it joins with a new join token"
 
