@@ -17,10 +17,10 @@ ROOT = Path(__file__).resolve().parents[1]
 _CLUSTERS = "sim/*_test.py"
 _MESH = "sim/mesh/*_test.py"
 _PODS = "sim/mesh/pods features/pods cluster/signer*"
-_PARTNERS = "sim/mesh/partners features/federation features/jwt e2e/federation* e2e/jwt*"
+_PARTNERS = "sim/mesh/partners features/federation features/jwt e2e/federation* e2e/jwt* */partner_*"
 _REVOCATION = f"{_MESH} features/revocation features/holders cluster/holders* e2e/revocation* fault/drill*"
 _VAULT = "contract/server/providers */vault_*"
-_HSM = "contract/server/providers/*_test.py features/hsm sim/hsm* */hsm_*"
+_HSM = "contract/server/providers/*_test.py features/hsm sim/hsm* */hsm_* cluster/shared_device*"
 _RELEASES = "cluster/upgrade* cluster/former_release* cluster/release_samples*"
 _BACKUPS = "cluster/backups* cluster/snapshot* cluster/from_snapshot* fault/restore*"
 _SECRET = "cluster/keyring* cluster/erasure* fault/stolen_server*"
@@ -45,6 +45,7 @@ TESTS = {
     "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py": f"{_SECRET} {_RELEASES}",
     "caserver/server/providers/vault/* deploy/vault/*": _VAULT,
     "caserver/server/providers/pkcs11/* caserver/server/authority/key_reach.py": _HSM,
+    "caserver/*device* caserver/*/inheritance.py caserver/*/needed_keys.py caserver/*hsm* scripts/opencryptoki": _HSM,
     "caserver/server/providers/*": "contract/server/providers/providers*",
     "caserver/server/api/*": "contract/server/api cluster/edge* cluster/ca_status* e2e/stock_consul* e2e/reverse_proxy*",
     "caserver/server/node/*": f"{_CLUSTERS} cluster/busy* cluster/nodes* fault/leader*",
@@ -64,7 +65,7 @@ TESTS = {
     "caserver/__*__.py caserver/*/__init__.py caserver/errors.py caserver/former.py": _RELEASES,
     "caserver/docs/*": "cluster/manual* cluster/runbooks*",
     "caserver/docs/runbooks/* deploy/monitoring/*": "fault/drill* contract/project/monitoring*",
-    "deploy/examples/*": "e2e/examples* e2e/python_examples*",
+    "deploy/examples/*": "e2e/examples* e2e/python_examples* e2e/partner_examples*",
     "deploy/* configs/* scripts/*": "contract/project",
     "tests/conftest.py": "*",
     "scripts/bench*": "e2e/bench* unit/scripts",

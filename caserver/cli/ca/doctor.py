@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
+from caserver.cli.ca.issuer_check import check_issuer
 from caserver.cli.ca.notices import check_inherited_tokens
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
@@ -120,6 +121,7 @@ def _check_cluster(api: API, now: datetime, *, has_root: bool) -> list[Check]:
         *ca_health.check_production(health, _settings(api)),
         *_check_hosts(api),
         *check_inherited_tokens(api),
+        *check_issuer(api),
         *(ca_health.check_cleanups(_cleanups(api), known) if is_led else ()),
         *(_check_holders(api, now, query) if has_root else ()),
     ]
