@@ -97,7 +97,7 @@ def test_three_servers_spend_one_try_on_a_wrong_pin(tmp_path, stack):
 
 
 def test_a_new_cluster_spends_one_try_and_begins_when_the_files_are_corrected(tmp_path, stack):
-    hsm = stack.enter_context(tokens.started("opencryptoki", tmp_path / "hsm"))
+    hsm = stack.enter_context(tokens.started("tpm2", tmp_path / "hsm"))  # it shows no counter, but locks
     cluster = stack.enter_context(Cluster(tmp_path / "servers", connect=IN_DEVICE))
     ways = hsm.attach(cluster, faulty=True)
     hsm.change_pin(NEW_PIN)
@@ -109,6 +109,8 @@ def test_a_new_cluster_spends_one_try_and_begins_when_the_files_are_corrected(tm
     for way in ways.values():
         way.settings.pin_file.write_text(NEW_PIN)
     cluster.wait_ready()
+    assert "cannot sign" not in succeeded(connect_ca(cluster.leader(), "rotate", "-dry-run"))
+    assert len(hsm.labels()) == 1
 
 
 def test_a_pin_that_is_wrong_for_one_token_is_tried_on_the_others(tmp_path, stack):
