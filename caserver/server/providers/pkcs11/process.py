@@ -20,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from caserver.common.environment import Clock, Entropy, Workers, wait_at_most
+from caserver.common.memory_file import file_in_memory
 from caserver.common.text.quoting import printable
 from caserver.errors import ProviderUnavailable
 from caserver.server.config.device_settings import DeviceSettings
@@ -146,7 +147,7 @@ class _Child:
         failure, pipe = ProviderUnavailable("this server stops"), asyncio.subprocess.PIPE
         try:
             command = (sys.executable, "-P", "-m", f"{__package__}.module")
-            self._output = os.memfd_create("output of the module")
+            self._output = file_in_memory("output of the module")
             fcntl.fcntl(self._output, fcntl.F_SETFL, os.O_APPEND)
             # In its own session, it does not get the signals of the server's terminal.
             self._process = await asyncio.create_subprocess_exec(
