@@ -60,7 +60,18 @@ ROOMS = {
         "state.stored",
     ),
     "host": ("signer", "workload"),
-    "common": ("settings", "join_string", "pod_times", "files", "telemetry", "net", "backoff", "environment", "text"),
+    "common": (
+        "settings",
+        "join_string",
+        "pod_times",
+        "files",
+        "memory_file",
+        "telemetry",
+        "net",
+        "backoff",
+        "environment",
+        "text",
+    ),
 }
 # Forbidden although they go downwards: (importer, imported).
 FORBIDDEN = {
