@@ -14,7 +14,8 @@ from caserver.pki.certificates import extension
 
 _ADDRESS = re.compile(r"[0-9.]+|[0-9a-f]*:[0-9a-f:]*")
 _HOST = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")  # Go cannot read a name with a space or an empty label
-_MAIL = re.compile(r"[A-Za-z0-9_+-]+(\.[A-Za-z0-9_+-]+)*@[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)*")
+_ATOM = r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+"  # RFC 5322 3.2.3
+_MAIL = re.compile(rf"{_ATOM}(\.{_ATOM})*@[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)*")
 _HOST_OF_URI = re.compile(r"[^:/]+://([^:/?#]+)")
 _KINDS: dict[type, str] = {  # as in the configuration of OpenSSL
     x509.DNSName: "DNS",

@@ -57,3 +57,8 @@ async def test_a_dry_run_refuses_what_only_openssl_rejects(node, company):
     middle = company.below(**limited([UPN], critical=False))
     own = middle.sign(request, extensions=[(x509.SubjectAlternativeName([UPN]), False)])
     assert "which OpenSSL cannot check" in await refusal(node, own + middle.pem + company.pem)
+
+    middle = company.below(**limited([x509.RFC822Name("example.com")]))
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.EMAIL_ADDRESS, "o'neill@example.org")])
+    own = middle.certify(subject, x509.load_pem_x509_csr(request.encode()).public_key())
+    assert "exclude o'neill@example.org" in await refusal(node, own + middle.pem + company.pem)
