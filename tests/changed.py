@@ -58,6 +58,7 @@ TESTS = {
     "caserver/host/signer/* caserver/*pod*": _PODS,
     "caserver/host/workload/*": f"{_MESH} features/holders cluster/workload* cluster/join* fault/mesh* e2e/check* e2e/examples*",
     "caserver/client/*": f"{_MESH} cluster/workload* e2e/python_examples* e2e/fortnight*",
+    "caserver/*/chain_proof.py": "contract/pki/company_chains*",
     "caserver/pki/*": f"{_MESH} fault/company_root* e2e/fortnight*",
     "caserver/cli/*": "cluster/manual* cluster/doctor* e2e/story*",
     "caserver/cli/*init* caserver/cli/*install* caserver/cli/machine.py deploy/*.service": "e2e/production* e2e/packages*",
