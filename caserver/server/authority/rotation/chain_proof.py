@@ -188,7 +188,8 @@ def java_warnings(state: CAState, new: Lineage, way: Bridge, domains: tuple[str,
         return []
     names = [x509.UniformResourceIdentifier(_probe_uri(state)), *map(x509.DNSName, dns_names(_PROBE, domains))]
     links, listed = new_links(state, new.root, way, now), [root.pem for root in state.roots]
-    return planned_warnings(new.chain, new.root, links=links, signer=way.signer or "", listed=listed, names=names)
+    chain = [pem for pem in new.chain if pem]  # the intermediate of a provider is blank in a plan
+    return planned_warnings(chain, new.root, links=links, signer=way.signer or "", listed=listed, names=names)
 
 
 def _probe_uri(state: CAState) -> str:
