@@ -112,7 +112,7 @@ class Command:
     @property
     def summary(self) -> str:
         """The first sentence of the description, without its period."""
-        return self.description.partition(". ")[0].removesuffix(".")
+        return self.description.partition("\n")[0].partition(". ")[0].removesuffix(".")
 
     def parse(self, arguments: Sequence[str]) -> Parsed:
         """Parse and read the words after the command, and print warnings; UsageError, with Go's message where it has one."""

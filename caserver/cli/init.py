@@ -79,7 +79,7 @@ _NEW_CA = (
         "trust-domain",
         "Name of the CA in every SPIFFE ID, such as example.org. It cannot change later. The default is UUID.consul.",
         placeholder="name",
-        kind=Kind.TRUST_DOMAIN,
+        kind=Kind.WORD,  # as exact as the setting, because the name is for ever
     ),
 )
 _SECRET_FILE = Flag(

@@ -212,7 +212,7 @@ async def running(
             certificate=lambda: certificate,
             **parts,
         )
-        names = ("authority", "leaf cache", "leader watch") if each is log else ("authority",)
+        names = ("authority", "leaf cache", "leader watch") if each is log else ("authority", "leader watch")
         tasks += [asyncio.ensure_future(own.background[name]()) for name in names]
     view = replace(hop.servers[node].node, settings=lambda: settings[node])
     server = ApiServer(view, [Listener("127.0.0.1", 0)])

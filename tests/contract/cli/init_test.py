@@ -124,10 +124,7 @@ def test_the_empty_working_directory_can_be_used(tmp_path, monkeypatch):
         ("a=192.0.2.1 b=::ffff:192.0.2.1", ["the address is repeated"]),
         ("-domain={service}.mesh a=0.0.0.0", ['-domain: "{service}.mesh" is not a DNS name', "every address"]),
         (f"-domain={'x' * 63} a=192.0.2.1", ["-domain: a common name has at most 64"]),
-        (
-            "-trust-domain=spiffe://example.org/web a=192.0.2.1",
-            ['-trust-domain: "spiffe://example.org/web" is not a DNS'],
-        ),
+        ("-trust-domain=spiffe://example.org a=192.0.2.1", ['-trust-domain: "spiffe://example.org" is not a DNS']),
         ("-domain= a=192.0.2.1", ["-domain: no value"]),
         ("192.0.2.1", ["no address"]),
         ("a=0.0.0.0 b=::", ["means every address"] * 2),

@@ -14,8 +14,6 @@ from caserver.cli.agent import load
 from caserver.cli.flags import Kind, Takes, UsageError, parse
 from caserver.errors import InvalidConfig
 from caserver.host.signer.settings import read_settings as read_signer
-from caserver.server.providers.registry import config_formats
-from caserver.server.state.settings.configuration import parse_initial
 
 ME = pwd.getpwuid(os.getuid())
 WEB = {"service": "web", "out": "/run/web"}
@@ -142,14 +140,6 @@ def test_names_lose_commas_and_final_dots():
     for given in (spelling, [spelling]):
         assert [*server("-config-file", file_of({"tls": {"auto": True, "names": given}})).tls.names] == expected
     assert [*server(CASERVER_TLS_AUTO="true", CASERVER_TLS_NAMES=spelling).tls.names] == expected
-
-
-@pytest.mark.parametrize("spelling", ["Example.ORG.", "spiffe://example.org"])
-def test_a_new_ca_gets_the_same_trust_domain_from_flag_and_setting(spelling):
-    configuration = parse_initial(None, {"trust_domain": spelling}, config_formats({}, None))
-
-    assert VERBS["init"].parse([f"-trust-domain={spelling}"]).text("trust-domain") == "example.org"
-    assert configuration.trust_domain == "example.org"
 
 
 def test_the_line_end_of_a_windows_script_causes_a_warning(capsys):

@@ -11,7 +11,6 @@ from dataclasses import replace
 
 from msgspec import UNSET, UnsetType, structs
 
-from caserver.common.text import values
 from caserver.common.text.fields import Fault, Fields, fold, format_go_duration
 from caserver.pki.dns_names import COMMON_NAME_MAX, DOMAINS_MAX, common_name, domain_of
 from caserver.pki.spiffe import choice_problem, normalise_cluster_id
@@ -113,8 +112,7 @@ class ConfigReader:
 
     def trust_domain(self, former: str | None, *, is_fixed: bool) -> str | None:
         """Return the TrustDomain in Config, otherwise the ``former`` one. It is fixed once the CA is initialized."""
-        given = self.fields.text("TrustDomain") if self.decoded("TrustDomain") else None
-        chosen = values.trust_domain(given) if given else former
+        chosen = (self.fields.text("TrustDomain") if self.decoded("TrustDomain") else None) or former
         if chosen is None:
             return None
         shown = quoted(chosen[:_SHOWN_MAX])

@@ -24,6 +24,7 @@ KEYRING_USERS = {
     "cli.audit": "verifies trails without a server",
     "cli.init": "generates the secret of a new cluster, derives its CA of HTTPS, and verifies a backup",
     "cli.install": "checks whose data directory is on the machine",
+    "cli.install_wait": "derives the CA of HTTPS, to ask the new servers whether they are ready",
     "cli.recover": "reads and writes the files of a stopped server",
     "cli.secret_change": "generates a secret, and writes it into the files of the servers",
     "server.config.servers": "checks the form of the secret in the settings",
@@ -38,6 +39,7 @@ KEYRING_USERS = {
 SECRET_READERS = {
     "cli.init": "writes it into the folder of each server",
     "cli.install": "copies it into /etc/caserver",
+    "cli.install_wait": "builds the keyring for that CA",
     "cli.secret_change": "edits the file",
     "cli.uninstall": "removes the file",
     "server.config.agent_config": "asks only whether it is set",
@@ -62,7 +64,8 @@ EXPORTERS = {
     "client.feed:_checked": "the key of a leaf, which the service has made itself",
     "client.host_keys:new_key": "the key of a host, for its file",
     "client.host_keys:plain_key": "the key of a host, for its file",
-    "host.workload.files:_keystores": "the key of a leaf, for the PKCS#12 file of its service",
+    "client.host_keys:_is_host_key": "compares the key of a host with its file, and returns only the verdict",
+    "host.workload.ownership:keystores": "the key of a leaf, for the PKCS#12 file of its service",
 }
 # Functions of the server outside keys/ that parse or generate a private key, and so could export it.
 RAW_KEY_USERS = {
