@@ -16,14 +16,13 @@ from caserver.pki import keys
 from caserver.pki.certificates import public_key_der, uri_sans
 from caserver.pki.spiffe import parse_service_uri
 
-_PARAMETERS = "DH PARAMETERS"  # public; renewal scripts for HAProxy append them
 _FAULTS = (ValueError, CaserverError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
 
 
 def chain_in(data: bytes) -> list[x509.Certificate]:
     """Return the certificates of a file if the first one is the leaf of a service; otherwise none."""
     with suppress(*_FAULTS):
-        leaf, *_ = chain = _certificates(pem.blocks(data.decode("ascii")))
+        leaf, *_ = chain = _certificates(pem.blocks(data.decode("latin-1")))
         (spiffe_id,) = uri_sans(leaf)
         parse_service_uri(spiffe_id)
         if leaf.issuer != leaf.subject:
@@ -32,30 +31,37 @@ def chain_in(data: bytes) -> list[x509.Certificate]:
 
 
 def is_leaf_file(data: bytes, beside: Iterable[bytes] = ()) -> bool:
-    """Whether a file has only the chain of a leaf, the key of a leaf, or both.
+    """Whether a file has the chain of a leaf or only its key, and no other key. Scripts append roots, parameters and text.
 
     A root key looks like the key of a leaf. So a key counts only if its leaf is in this file, or in one ``beside`` it.
     """
+    blocks, rest = _split(data)
+    found = [each for each in blocks if "PRIVATE KEY" in each.label]
+    if "PRIVATE KEY" in rest or not (chain_in(data) or (found and found == blocks and not rest)):
+        return False
     try:
-        blocks = _only_blocks(data)
         leaves = {public_key_der(chain[0]) for each in (data, *beside) if (chain := chain_in(each))}
-        others = [each for each in blocks if each.label not in (*pem.CERTIFICATE_LABELS, _PARAMETERS)]
-        if not chain_in(data) and len(others) != len(blocks):
-            return False
-        private = (keys.load_private_key(Secret(each.pem), trusted=True) for each in others)
+        private = (keys.load_private_key(Secret(each.pem), trusted=True) for each in found)
         return all(keys.public_key_der(each.public_key()) in leaves for each in private)
     except _FAULTS:
         return False
 
 
+def is_copy(data: bytes, combined: bytes) -> bool:
+    """Whether a file has the leaf or the key of ``combined``, which has both, and no other key."""
+    first = chain_in(combined)[:1]
+    has_key = b"PRIVATE KEY" in combined and is_leaf_file(combined)
+    return has_key and chain_in(data)[:1] in ([], first) and is_leaf_file(data, [combined])
+
+
 def has_only_roots(data: bytes, roots: Collection[bytes]) -> bool:
     """Whether a file has nothing but some of these certificates, which are in DER."""
+    blocks, rest = _split(data)
     try:
-        blocks = _only_blocks(data)
         found = [each.public_bytes(Encoding.DER) for each in _certificates(blocks)]
     except _FAULTS:
         return False
-    return len(found) == len(blocks) and all(each in roots for each in found)
+    return not rest and len(found) == len(blocks) and all(each in roots for each in found)
 
 
 def _certificates(blocks: Iterable[pem.Block]) -> list[x509.Certificate]:
@@ -64,12 +70,10 @@ def _certificates(blocks: Iterable[pem.Block]) -> list[x509.Certificate]:
     ]
 
 
-def _only_blocks(data: bytes) -> list[pem.Block]:
-    """Return the PEM blocks of a file; ValueError if it has other text, too."""
-    text = data.decode("ascii")
-    blocks, rest = pem.blocks(text), "".join(text.split())
+def _split(data: bytes) -> tuple[list[pem.Block], str]:
+    """Return the PEM blocks of a file, and its other text without line ends."""
+    text = data.decode("latin-1")
+    blocks, rest = pem.blocks(text), "".join(text.strip().splitlines())
     for each in blocks:
-        rest = rest.replace("".join(each.pem.split()), "")
-    if rest:
-        raise ValueError("the file has other text than PEM")
-    return blocks
+        rest = rest.replace(each.pem.replace("\n", ""), "")
+    return blocks, rest.strip()

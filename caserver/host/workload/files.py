@@ -177,15 +177,15 @@ def write_files(
         elif revision not in ("", _target(top, _REVISION)):
             with contextlib.suppress(OSError):  # the files are right
                 _link(top, _REVISION, revision)
-        _link_names(top, linked, bundle)
+        _link_names(top, linked, bundle, former)
     return version
 
 
-def _link_names(top: int, wanted: Collection[str], bundle: TrustBundle) -> None:
+def _link_names(top: int, wanted: Collection[str], bundle: TrustBundle, former: str) -> None:
     """Let the wanted names lead through ``current``, and remove the other links that do."""
     present = {name for name in _NAMES if _target(top, name) == f"{_CURRENT}/{name}"}
     missing = [name for name in _NAMES if name in wanted and name not in present]
-    issued = issued_files(_at(top), bundle) if missing else set()  # before the first change: a key needs its leaf
+    issued = issued_files(_at(top), bundle, former) if missing else set()  # before any change: a key needs its leaf
     for name in missing:
         if name not in issued:
             _free(top, name)

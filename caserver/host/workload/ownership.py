@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from caserver.client.foreign_files import FEDERATED, NO_ROOT
 from caserver.client.leaf import Leaf, TrustBundle, read_leaf
-from caserver.client.leaf_files import chain_in, has_only_roots, is_leaf_file
+from caserver.client.leaf_files import chain_in, has_only_roots, is_copy, is_leaf_file
 from caserver.common.files import read_regular
 from caserver.common.text.fields import Secret
 from caserver.pki.certificates import read_all
@@ -59,9 +59,14 @@ def keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, byt
     }
 
 
-def issued_files(directory: Path, bundle: TrustBundle) -> set[str]:
-    """Return the regular files that hold only a leaf of this CA, its key or its roots, as `connect ca leaf` writes them."""
-    return _proven(_read(directory, _TEXTS), [bundle])
+def issued_files(directory: Path, bundle: TrustBundle, former: str) -> set[str]:
+    """Return the regular files that hold only a leaf of this CA, its key or its roots.
+
+    `connect ca leaf` writes such files, and so does a command that puts a copy in place of a link to the ``former`` version.
+    """
+    texts = _read(directory, _TEXTS)
+    combined = _read(directory / former, [COMBINED]).get(COMBINED, b"") if VERSION.fullmatch(former) else b""
+    return _proven(texts, [bundle]) | {name for name, data in texts.items() if is_copy(data, combined)}
 
 
 def _proven(texts: Mapping[str, bytes], bundles: Sequence[TrustBundle]) -> set[str]:
@@ -107,6 +112,8 @@ def written_files(
         if chain_in(texts.get(CERT, b"")) and texts.get(COMBINED) == texts.get(KEY, b"") + texts[CERT]:
             own |= {CERT, KEY, COMBINED} & texts.keys()  # their root may be gone
     own |= {each for each, data in stores.items() if _is_own_keystore(each, data, texts, password)}
+    if COMBINED in own:  # a command may convert the key after each renewal
+        own |= {each for each in entries - own if is_copy(_read(version, [each]).get(each, b""), texts[COMBINED])}
     return own, entries - own
 
 

@@ -104,6 +104,19 @@ def test_a_file_that_was_written_through_a_link_survives_its_version(web, host, 
     assert read_files(web) == identity(host)
 
 
+@pytest.mark.parametrize("name", ["key.pem", "combined.pem", "current/key.sec1", "current/haproxy.pem"])
+def test_copies_that_a_command_makes_of_each_key_do_not_pile_up(web, host, name):
+    for _ in range(3):
+        renew(web, host, 1)
+        text = (web.directory / ("key.pem" if "key" in name else "combined.pem")).read_text()
+        (web.directory / name).unlink(missing_ok=True)  # as `sed -i`, `install` and `mv` do
+        (web.directory / name).write_text(text)
+    (web.directory / name).write_text(text + OWN_KEY)
+    renew(web, host)
+
+    assert [*kept(web.directory).values()] == [text + OWN_KEY]
+
+
 def test_own_versions_go_after_the_settings_and_the_roots_have_changed(web, host, tmp_path, caplog):
     (password := tmp_path / "password").write_text("first")
     partners = [replace(identity(host)[1], trust_domain=name) for name in ("a", "a-b")]
