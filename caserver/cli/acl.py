@@ -17,7 +17,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.out_files import output_file
 from caserver.cli.output import complain, format_flag, say, show
-from caserver.cli.token_files import is_superseded, token_with_secret
+from caserver.cli.token_files import is_superseded, mark_token, token_with_secret
 from caserver.client import UnexpectedResponse
 from caserver.common.text.text_files import Unreadable, read_text
 
@@ -157,7 +157,8 @@ class ACL:
                 raise CommandFailed(f"{failure}: not a regular file. Nothing was created")
             with output_file(path, lambda data: self._may_replace(path, created or {}, data)) as file:
                 created = request()
-                file.write(f"{created[secrets[0]]}\n".encode())
+                file.write(secret := f"{created[secrets[0]]}\n".encode())
+            mark_token(self.parsed, self._environ, path, secret)
         except OSError as exc:
             if created is None:
                 raise CommandFailed(f"{failure}: {exc.strerror}. Nothing was created") from exc
@@ -427,7 +428,7 @@ FORMAT = (
 OUT = Flag(
     "out",
     "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is. It replaces a "
-    "former join string, an ended token, or one with the same description and permissions; anything else becomes FILE.kept-1.",
+    "former join string, an ended token, or one with the same permissions; anything else becomes FILE.kept-1.",
     kind=Kind.WRITE,
 )
 _TOKEN_ID = (

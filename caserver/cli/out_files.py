@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from caserver.cli.output import complain
-from caserver.common.files import IsOwn, replacing
+from caserver.common.files import KEPT, IsOwn, read_regular, replacing
 from caserver.common.memory_file import file_in_memory
 
 _LINKS_MAX = 40  # as the kernel
@@ -64,15 +64,29 @@ def _descriptor(path: Path) -> int | None:
     return None
 
 
-def mark(file: BinaryIO, data: bytes) -> None:
-    """Note beside a file that it is output, if its content cannot show that. Some file systems cannot store the note."""
+def mark(path: Path, data: bytes) -> None:
+    """Note that the file at ``path`` is output, because its content cannot show that.
+
+    An extended attribute may get lost, or not exist. So a second file holds the note once something had to be set aside.
+    """
+    digest, note = hashlib.sha256(data).digest(), _note(path)
     with suppress(OSError):
-        os.setxattr(file.fileno(), _MARK, hashlib.sha256(data).digest())
+        os.setxattr(path, _MARK, digest, follow_symlinks=False)
+    with suppress(OSError):
+        if os.path.lexists(note) or os.path.lexists(f"{path}{KEPT}1"):
+            with replacing(note) as file:
+                file.write(digest)
 
 
 def is_marked(path: Path, data: bytes) -> bool:
-    """Whether a file has the note of ``mark``, and is unchanged since."""
-    try:
-        return os.getxattr(path, _MARK) == hashlib.sha256(data).digest()
-    except OSError:
-        return False
+    """Whether ``mark`` was last called with this path and ``data``."""
+    notes = []
+    with suppress(OSError):
+        notes.append(os.getxattr(path, _MARK))
+    with suppress(OSError):
+        notes.append(read_regular(_note(path), own=True))
+    return hashlib.sha256(data).digest() in notes
+
+
+def _note(path: Path) -> Path:
+    return path.parent / f".caserver-output.{path.name}"

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from caserver.cli.api import API
 from caserver.cli.flags import CommandFailed, Parsed
+from caserver.cli.out_files import is_marked, mark
 from caserver.cli.output import complain, escaped
 
 _TOKEN = re.compile(rb"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\n?")
-_OF_INIT = "admin.token"
 _MANAGEMENT = "00000000-0000-0000-0000-000000000001"  # ID of the policy global-management
 
 
@@ -33,15 +34,15 @@ def token_with_secret(parsed: Parsed, environ: Mapping[str, str], secret: str) -
 
 
 def is_superseded(parsed: Parsed, environ: Mapping[str, str], path: Path, new: Mapping[str, Any], data: bytes) -> bool:
-    """Whether a file has a token that has ended, or one that ``new`` renews: with the same description and permissions."""
+    """Whether a file has a token that has ended, or one that ``new`` renews: with the same permissions."""
     if not _TOKEN.fullmatch(data):
         return False
     try:
         former = token_with_secret(parsed, environ, data.decode().strip())
+        if former is None:
+            return _has_ended(parsed, environ, path, new, data)
     except CommandFailed:
         return False
-    if former is None:  # or it is of another cluster, whose management token must not be lost
-        return path.name != _OF_INIT and _MANAGEMENT not in _purpose(new)["policies"]
     if _purpose(former) != _purpose(new):
         return False
     if not (former.get("ExpirationTime") or former.get("AuthMethod")):
@@ -50,10 +51,33 @@ def is_superseded(parsed: Parsed, environ: Mapping[str, str], path: Path, new: M
     return True
 
 
+def _has_ended(parsed: Parsed, environ: Mapping[str, str], path: Path, new: Mapping[str, Any], data: bytes) -> bool:
+    """Whether an unknown token was one of this cluster. That of another cluster looks the same, and may still work."""
+    if new.get("AuthMethod"):  # only a login writes no line end, and the next login makes up for its token
+        return not data.endswith(b"\n")
+    if _MANAGEMENT in _purpose(new)["policies"] and not new.get("ExpirationTime"):
+        return False  # a restored copy has the trust domain of its original, but not the later tokens
+    return is_marked(path, _trust_domain(parsed, environ) + data)
+
+
+def mark_token(parsed: Parsed, environ: Mapping[str, str], path: Path, data: bytes) -> None:
+    """Note which cluster has made the token in a file, so that it can be replaced when it has ended."""
+    if _TOKEN.fullmatch(data):
+        with suppress(CommandFailed):
+            mark(path, _trust_domain(parsed, environ) + data)
+
+
+def _trust_domain(parsed: Parsed, environ: Mapping[str, str]) -> bytes:
+    roots = API(parsed, environ, with_token=False).get("Error reading the roots", "/v1/connect/ca/roots")
+    return str(roots.get("TrustDomain")).encode()
+
+
 def _purpose(token: Mapping[str, Any]) -> dict[str, Any]:
+    """Without the description, into which scripts write the date."""
+    identities = token.get("ServiceIdentities") or ()
     return {
         "policies": {each.get("ID") for each in token.get("Policies") or ()},
-        "services": {each.get("ServiceName") for each in token.get("ServiceIdentities") or ()},
-        "origin": token.get("AuthMethod") or token.get("Description"),  # that of a login has its -meta
+        "services": {(each.get("ServiceName"), *(each.get("Datacenters") or ())) for each in identities},
+        "method": token.get("AuthMethod"),
         "expires": bool(token.get("ExpirationTime")),
     }

@@ -144,12 +144,13 @@ def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> 
                 file = files.enter_context(output_file(Path(key_out), is_own_key))
                 file.write(key)
                 file.flush()  # a full disk fails before the certificate changes
-                mark(file, key)
             if cert_out:
                 files.enter_context(output_file(Path(cert_out), is_leaf_file, mode=0o644)).write(certificate)
     except OSError as exc:
         name = str(exc.filename2 or exc.filename or key_out or cert_out).removesuffix(DRAFT)
         raise CommandFailed(f"Error writing {name}: {exc.strerror}") from exc
+    if key_out:
+        mark(Path(key_out), key)
 
 
 def _protect_key(name: str) -> None:

@@ -6,8 +6,7 @@ import uuid
 
 import pytest
 
-from caserver.cli.out_files import is_marked
-from tests.contract.acl_world import MASTER
+from tests.contract.acl_world import MASTER, guarded
 from tests.features.hosts import commands_test as hosts_test
 from tests.testkit.builders import mesh
 from tests.testkit.keys import key_pem
@@ -19,6 +18,14 @@ TOKEN = "acl token create -service-identity=web"
 
 def kept(directory):
     return {each.name: each.read_text() for each in directory.glob("*.kept-*")}
+
+
+def has_attributes(directory):
+    try:
+        os.setxattr(directory, "user.test", b"")
+    except OSError:
+        return False
+    return True
 
 
 async def test_a_leaf_replaces_a_leaf_and_its_key_also_after_a_script_has_joined_them(run, tmp_path):
@@ -37,11 +44,43 @@ async def test_a_key_without_its_certificate_is_replaced_while_it_is_unchanged(r
     key = tmp_path / "key"
     for service in ("web", "db"):
         await run(f"connect ca leaf -key-out={key} {service}")
-    has_marks = is_marked(key, key.read_bytes())  # depends on the file system
     key.write_text(ROOT_KEY)
     await run(f"connect ca leaf -key-out={key} web")
 
-    assert kept(tmp_path)[f"key.kept-{1 if has_marks else 2}"] == ROOT_KEY
+    assert kept(tmp_path)[f"key.kept-{1 if has_attributes(tmp_path) else 2}"] == ROOT_KEY
+
+
+def without_attributes(file):
+    """Write a file again, as a file system without extended attributes has it."""
+    data = file.read_bytes()
+    file.unlink()
+    file.write_bytes(data)
+
+
+async def test_lone_keys_do_not_pile_up_without_extended_attributes(run, tmp_path):
+    key = tmp_path / "key"
+    for service in ("web", "db", "api", "web"):
+        await run(f"connect ca leaf -key-out={key} {service}")
+        without_attributes(key)
+    assert [*kept(tmp_path)] == ["key.kept-1"]
+
+    key.write_text(ROOT_KEY)
+    await run(f"connect ca leaf -key-out={key} web")
+    assert kept(tmp_path)["key.kept-2"] == ROOT_KEY
+
+
+async def test_a_leaf_is_replaced_with_all_that_a_script_has_appended_but_another_key(run, tmp_path):
+    certificate, key = tmp_path / "crt", tmp_path / "key"
+    curve = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"
+    disabled = "".join(f"# {line}\n" for line in ROOT_KEY.splitlines())
+    for number, more in enumerate((curve, f"# Főtanúsítvány\nsubject=CN = Root\n{ROOT}", ROOT_KEY, disabled, "")):
+        await run(f"connect ca leaf -cert-out={certificate} -key-out={key} web-{number}")
+        certificate.write_text(certificate.read_text() + more + key.read_text())
+
+    assert [(ROOT_KEY in text, disabled in text) for _, text in sorted(kept(tmp_path).items())] == [
+        (True, False),
+        (False, True),
+    ]
 
 
 async def test_no_output_replaces_a_root_key_a_secret_or_a_token(run, tmp_path):
@@ -72,16 +111,40 @@ async def test_a_repeated_command_replaces_its_output(run, tmp_path, command):
     assert (file.read_bytes() != first, [*tmp_path.iterdir()]) == (True, [file])
 
 
-async def test_a_token_replaces_an_ended_one_but_none_that_has_another_purpose(run, tmp_path):
-    unknown = f"{uuid.uuid4()}\n"
-    for name in ("token", "admin.token"):  # that of another cluster
-        (tmp_path / name).write_text(unknown)
-        await run(f"{TOKEN} -out={tmp_path / name}")
-    live = (tmp_path / "token").read_text()
-    await run(f"acl token create -service-identity=db -out={tmp_path}/token")
+async def test_a_token_replaces_none_of_another_cluster_or_with_other_permissions(run, tmp_path):
+    async with guarded(cluster_id=str(uuid.uuid4()), seed=2) as other:
+        await run(f"{TOKEN} -out={tmp_path}/token -http-addr={hosts_test.address(other)}")
+    texts = []
+    for flags in ("-service-identity=web", "-service-identity=db", "-service-identity=db -expires-ttl=1h"):
+        texts.append((tmp_path / "token").read_text())
+        await run(f"acl token create {flags} -out={tmp_path}/token")
 
-    assert kept(tmp_path) == {"admin.token.kept-1": unknown, "token.kept-1": live}
-    assert "stays valid until" in await run(f"acl token create -service-identity=db -out={tmp_path}/token")
+    assert kept(tmp_path) == {f"token.kept-{number}": text for number, text in enumerate(texts, 1)}
+
+
+async def test_a_token_replaces_one_with_the_same_permissions_and_another_date(run, tmp_path):
+    await run(f"{TOKEN} -description=Monday -out={tmp_path}/token")
+
+    assert "stays valid until" in await run(f"{TOKEN} -description=Tuesday -out={tmp_path}/token")
+    assert kept(tmp_path) == {}
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_marked", "count"),
+    [
+        ("-service-identity=web", False, 1),
+        ("-policy-name=global-management -expires-ttl=1h", True, 0),
+        ("-policy-name=global-management", True, 2),  # a restored copy does not know the later ones of its original
+    ],
+)
+async def test_ended_tokens_do_not_pile_up(run, tmp_path, flags, is_marked, count):
+    for _ in range(3):
+        accessor = re.search(r"AccessorID: +(\S+)", await run(f"acl token create {flags} -out={tmp_path}/token"))[1]
+        await run(f"acl token delete -id={accessor}")
+        if not is_marked:
+            without_attributes(tmp_path / "token")
+
+    assert len(kept(tmp_path)) == max(count, not has_attributes(tmp_path))
 
 
 async def test_one_file_for_both_gets_certificate_and_key(run, tmp_path):

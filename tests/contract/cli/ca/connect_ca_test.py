@@ -312,7 +312,7 @@ def test_leaf_writes_a_key_that_only_its_owner_can_read(
     assert certificate.read_text() == LEAF["CertPEM"]
     assert key.read_text() == LEAF["PrivateKeyPEM"]
     assert key.stat().st_mode & 0o777 == 0o600
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["web.crt", "web.key", "web.key.kept-1"]
+    assert sorted(path.name for path in tmp_path.glob("web*")) == ["web.crt", "web.key", "web.key.kept-1"]
 
 
 def test_leaf_into_a_missing_directory_fails(
