@@ -143,6 +143,7 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
         workloads={service: workload} if service else {},
         token_file=token_file(parsed, environ),
         client=client_settings(parsed, environ),
+        must_run=True,
     )
     if parsed.text("token") and settings.access.credentials is not None:
         warning = "-token is ignored, because token_file, login, join or state_dir is set; remove one of them"

@@ -118,6 +118,7 @@ class Feed:
         self._granted_to: Secret | None = None  # the token of that question, or of the first order
         self._follows_bundles = False  # that thread has started
         self._refused = frozenset[str]()  # services for which the last answer may lack new partners
+        self._foreign_ids: Mapping[str, str] = {}  # by service: why these servers do not issue its given SPIFFE ID
         self._is_permitted = False  # one of them has got a leaf since the last question
         self._problems: dict[str, str] = {}  # by service or subject
         self._subscribers = [*subscribers]
@@ -151,6 +152,10 @@ class Feed:
         """Call ``callback`` in a thread of the feed with each later snapshot, in order. It must return at once."""
         with self._changed:
             self._subscribers.append(callback)
+
+    def is_foreign(self, service: str) -> bool:
+        """Return whether a service was given by a SPIFFE ID of another trust domain or datacenter, and so gets no leaf."""
+        return service in self._foreign_ids
 
     def problem(self, service: str) -> str:
         """Return why the last attempt to get a leaf for this service failed, or why it is invalid; empty if all is well."""
@@ -232,9 +237,10 @@ class Feed:
         roots = read_roots(answer)
         with self._changed:
             had_lost_root = self._memory.has_lost_root
+            self._foreign_ids = self._foreign(roots, self._given)
             self._advance(roots)
             self._note({_BUNDLE: ""})
-            self._note(self._foreign(roots, self._given))  # a stored leaf would hide that until it is due
+            self._note(self._foreign_ids)  # a stored leaf would hide that until it is due
             if self._memory.has_lost_root and not had_lost_root:
                 _log.warning("the CA has lost a root in a restore; trusting it until all services have new leaves")
             if roots.bundles and not self._follows_bundles:

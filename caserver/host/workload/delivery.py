@@ -80,6 +80,7 @@ class Delivery:
         clock: Clock,
         workers: Workers,
         next_leaf_in: Callable[[Leaf], float] = lambda _: inf,
+        is_foreign: Callable[[str], bool] = lambda _: False,
         on_change: Callable[[], object] = lambda: None,
     ) -> None:
         """``next_leaf_in`` returns the seconds until the order of the successor of a leaf."""
@@ -87,11 +88,11 @@ class Delivery:
         self.workloads: Sequence[Workload] = ()
         self.outdated: Collection[Leaf] = ()  # leaves that do not count as the newest
         self.complete = asyncio.Event()  # every service has the newest leaf
-        self.settled = asyncio.Event()  # the same, but for those whose password file is refused
+        self.settled = asyncio.Event()  # the same, but for those whose password file is refused, or that are foreign
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
-        self._next_leaf_in, self._on_change = next_leaf_in, on_change
+        self._next_leaf_in, self._is_foreign, self._on_change = next_leaf_in, is_foreign, on_change
         self._held: dict[Workload, Held] = {}
         self._written: dict[str, Content] = {}  # by service
         self._loaded: dict[str, Content] = {}
@@ -108,7 +109,8 @@ class Delivery:
                 identities = self._source.identities
                 await self._deliver_all(self.workloads, identities)
                 missing = set(self.missing())
-                for event, awaited in ((self.complete, missing), (self.settled, missing - self._refused)):
+                possible = {each for each in missing - self._refused if not self._is_foreign(each)}
+                for event, awaited in ((self.complete, missing), (self.settled, possible)):
                     if awaited:
                         event.clear()
                     else:

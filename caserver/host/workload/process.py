@@ -218,6 +218,7 @@ class Agent:
             clock=clock,
             workers=workers,
             next_leaf_in=self._next_leaf_in,
+            is_foreign=lambda service: self._feed is not None and self._feed.is_foreign(service),
             on_change=changed.set,
         )
         self._sockets = Sockets(self._newest, lambda: self.tokens, changed.set, clock=clock, workers=workers)
@@ -317,7 +318,10 @@ class Agent:
             succeeded &= _are_loaded(effects)
             await self._report_once(effects)
             lacks_bundles = self._feed is not None and self._feed.bundles_problem
-            return EXIT_FAILED if missing or lacks_bundles or self._is_unsaved or not succeeded else 0
+            if settings.has_doubts:
+                _log.error("a command may have done only a part of its work; see the warning about its lines")
+            is_done = succeeded and not (missing or lacks_bundles or self._is_unsaved or settings.has_doubts)
+            return 0 if is_done else EXIT_FAILED
         finally:
             delivering.cancel()
             await self._close()

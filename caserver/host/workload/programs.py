@@ -26,9 +26,16 @@ _USE_SHELL = "write sh -c 'COMMAND'"
 _FIRST_LINE_MAX = 256  # bytes that Linux reads of it
 
 
-def read_command(given: str | Sequence[str], warn: Warn) -> tuple[str, ...]:
-    """Return a program with its arguments, given as a list or as one text with quotes like those of a shell; Misread."""
-    words = _split(given, warn) if isinstance(given, str) else _listed(given, warn)
+def _refuse(problem: str) -> None:
+    raise Misread(problem)
+
+
+def read_command(given: str | Sequence[str], warn: Warn, doubt: Warn = _refuse) -> tuple[str, ...]:
+    """Return a program with its arguments, given as a list or as one text with quotes like those of a shell; Misread.
+
+    ``doubt`` learns of lines that look like several commands. Release 0.3.0 ran them as one, which may be what is meant.
+    """
+    words = _split(given, warn, doubt) if isinstance(given, str) else _listed(given, warn)
     if not words:
         return ()
     if not words[0]:
@@ -41,7 +48,7 @@ def read_command(given: str | Sequence[str], warn: Warn) -> tuple[str, ...]:
     return program, *words[1:]
 
 
-def _split(text: str, warn: Warn) -> list[str]:
+def _split(text: str, warn: Warn, doubt: Warn) -> list[str]:
     joined = _QUOTED.sub(lambda found: "" if found[0] in ("\\\n", "\\\r\n") else found[0], text)
     bare = _QUOTED.sub(lambda found: "_" * len(found[0]), joined)
     if operator := _OPERATOR.search(bare):
@@ -51,20 +58,20 @@ def _split(text: str, warn: Warn) -> list[str]:
         words = shlex.split(joined)
     except ValueError as exc:
         raise Misread(f"cannot be split into arguments: {exc}; give a list of texts") from None
-    _check_lines([joined[slice(*each.span())] for each in re.finditer(r"(?m)^.*\S.*$", bare)], warn)
+    _check_lines([joined[slice(*each.span())] for each in re.finditer(r"(?m)^.*\S.*$", bare)], warn, doubt)
     if found := _EXPANSION.search(bare.lstrip().removeprefix("~")):
         warn(f'"{found[0]}" is passed as it is, because no shell runs; {_USE_SHELL}, or put it in single quotes')
     return words
 
 
-def _check_lines(lines: Sequence[str], warn: Warn) -> None:
-    """Refuse several commands, of which only the first would run. Lines that continue one command may stay."""
+def _check_lines(lines: Sequence[str], warn: Warn, doubt: Warn) -> None:
+    """Report several commands, of which only the first would run. Lines that continue one command may stay."""
     doubtful = [each for each in lines[1:] if not each.lstrip().startswith("-")]
     beside = [shlex.split(each)[0] for each in doubtful if _indent(each) <= _indent(lines[0])]
     remedy = "for several commands, write sh -c 'FIRST && SECOND'; for one, end each line but the last with \\"
     if beside and all(each in _OF_SHELL or shutil.which(os.path.expanduser(each)) for each in beside):  # noqa: PTH111
-        raise Misread(f'the line with "{beside[0]}" needs a shell, and the command runs without one; {remedy}')
-    if doubtful:
+        doubt(f'the line with "{beside[0]}" needs a shell, and the command runs without one; {remedy}')
+    elif doubtful:
         warn(f"all lines count as one command; {remedy}")
 
 

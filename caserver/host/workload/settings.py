@@ -34,6 +34,7 @@ from caserver.host.workload.programs import read_command
 from caserver.pki.spiffe import check_service_name, named_service
 
 _HOST = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]+", re.ASCII)
+_Report = Callable[[Fault], object]
 _KEY_MODE = 0o600
 _SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
@@ -80,6 +81,7 @@ class Settings(Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     holder: str = ""  # names the agent in plans; empty: its address does
     ephemeral: bool = False  # its services end with it
+    has_doubts: bool = False  # a warning names a command that may do only a part of what is meant
 
     @property
     def state_path(self) -> Path:
@@ -102,10 +104,12 @@ def read_settings(
     flags: Mapping[str, object] | None = None,
     workloads: Mapping[str, object] | None = None,
     token_file: str = "",
+    must_run: bool = False,
 ) -> Settings:
     """Read files or directories of files; InvalidConfig with one fault a line.
 
     ``flags`` and ``workloads`` override them. ``client`` and ``token_file`` apply where nothing else is given.
+    With ``must_run``, a doubtful command is only a warning: a refusal after an upgrade would let certificates expire.
     """
     merged = sources.gather(paths, flags=flags or {}, environ={}, keys=KEYS)
     merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
@@ -115,6 +119,7 @@ def read_settings(
         top, client, path_setting(variables, "CONSUL_HTTP_TOKEN_FILE") if not any(map(top.has, CREDENTIALS)) else None
     )
     own_state = access.credentials.state_dir / "state" if isinstance(access.credentials, JoinedHost) else None
+    warnings, doubts = list[Fault](), list[Fault]()
     settings = Settings(
         access=access,
         holder=_holder(top, access),
@@ -123,10 +128,11 @@ def read_settings(
         metrics=read_metrics(top),
         log_level=read_log_level(top),
         log_json=top.flag("log_json"),
-        workloads=_workloads(top, lambda each: merged.warnings.append(str(merged.located(each)))),
+        workloads=_workloads(top, warnings.append, (doubts if must_run else top.faults).append),
         trust_domain=read_trust_domain(top),
         state_file=absolute_path(top, "state_file") or own_state,
-        warnings=tuple(merged.warnings),
+        warnings=(*merged.warnings, *(str(merged.located(each)) for each in (*doubts, *warnings))),
+        has_doubts=bool(doubts),
     )
     top.finish()
     if not settings.workloads and not merged.incomplete:
@@ -149,7 +155,7 @@ def _holder(top: Fields, access: Access) -> str:
     return name
 
 
-def _workloads(top: Fields, warn: Callable[[Fault], object]) -> tuple[Workload, ...]:
+def _workloads(top: Fields, warn: _Report, doubt: _Report) -> tuple[Workload, ...]:
     found = []
     for service, body in top.mapping("workload").items():
         where = f"workload.{service}"
@@ -157,15 +163,24 @@ def _workloads(top: Fields, warn: Callable[[Fault], object]) -> tuple[Workload, 
             top.faults.append(Fault(where, "expected an object", f'write workload "{service}" {{ directory = "..." }}'))
             continue
         fields = Fields(body, where=where, exact=True)
-        found.append(_workload(service, fields, warn))
+        found.append(_workload(service, fields, warn, doubt))
         fields.finish()
         top.faults += fields.faults
     return tuple(found)
 
 
-def _workload(label: str, fields: Fields, warn: Callable[[Fault], object]) -> Workload:
-    def warn_of_key(fault: Fault) -> None:
-        warn(Fault(f"workload.{label}.{fault.field}", fault.problem))
+def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Workload:
+    def command(key: str) -> tuple[str, ...]:
+        given, where = fields.texts(key), f"workload.{label}.{key}"
+        try:
+            return read_command(
+                given[0] if isinstance(fields.raw(key), str) else given,
+                lambda text: warn(Fault(where, text)),
+                lambda text: doubt(Fault(where, text)),
+            )
+        except Misread as exc:
+            fields.fault(key, str(exc))
+            return given
 
     service, spiffe_id = _service(label, fields)
     workload = Workload(
@@ -176,9 +191,9 @@ def _workload(label: str, fields: Fields, warn: Callable[[Fault], object]) -> Wo
         socket=_socket(fields),
         directory=absolute_path(fields, "directory"),
         key_mode=read_mode(fields, "key_mode") or _KEY_MODE,
-        command=_command(fields, "exec", warn_of_key),
+        command=command("exec"),
         pkcs12_password_file=absolute_path(fields, "pkcs12_password_file"),
-        roots_command=_command(fields, "exec_roots", warn_of_key),
+        roots_command=command("exec_roots"),
         roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
@@ -207,17 +222,6 @@ def _service(label: str, fields: Fields) -> tuple[str, str]:
     except InvalidRequest as exc:
         fields.faults.append(Fault(f"workload.{label}", exc.detail))
     return label, ""
-
-
-def _command(fields: Fields, key: str, warn: Callable[[Fault], object]) -> tuple[str, ...]:
-    given = fields.texts(key)
-    try:
-        return read_command(
-            given[0] if isinstance(fields.raw(key), str) else given, lambda text: warn(Fault(key, text))
-        )
-    except Misread as exc:
-        fields.fault(key, str(exc))
-        return given
 
 
 def _check_spread(workload: Workload, fields: Fields) -> None:

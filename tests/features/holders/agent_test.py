@@ -23,14 +23,14 @@ from tests.testkit.doubles.fakes import ManualClock
 
 class Rig:
     def __init__(self, ca, address):
-        self.ca, self._address, self.ran, self.problem = ca, address, [], ""
+        self.ca, self.address, self.ran, self.problem = ca, address, [], ""
 
     async def execute(self, command):
         self.ran.append(command)
         return self.problem
 
     def made(self, workloads, **flags):
-        settings = read_settings([], client=ClientSettings(self._address), workloads=workloads, flags=flags)
+        settings = read_settings([], client=ClientSettings(self.address), workloads=workloads, flags=flags)
         machine = Machine(Runtime(self.ca.clock), execute=self.execute, configure_logs=lambda _: None)
         return Agent(lambda: settings, {}, machine), settings
 
