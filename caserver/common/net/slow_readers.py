@@ -10,15 +10,16 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import structlog
 
 from caserver.common.net.throttle import Throttle
 
-BYTES_MAX = 32 << 20
+BYTES_MAX = 40 << 20  # enough for 1,000 readers of the largest bundles
 PER_READER = 32 << 10  # bytes that count for the buffers of each connection
 STALLED = 10.0  # seconds without progress
+_SHARED_MIN = 2 << 10  # bytes; a shorter part counts for each of its readers
 
 Parts = tuple[bytes, ...]
 
@@ -36,27 +37,38 @@ class Unsent:
     moved_at: float = 0.0  # loop time of the last progress
 
 
+@dataclass(slots=True, eq=False)
+class _Shared:
+    """A part that is in memory once, however many answers have it."""
+
+    part: bytes
+    weight: int  # bytes that count for the limit
+    readers: dict[Unsent, None] = field(default_factory=dict)  # oldest first
+
+
 class SlowReaders:
-    """The waiting answers of one kind of caller. Equal answers share their bytes, and count once."""
+    """The waiting answers of one kind of caller. Equal parts of answers share their bytes, and count once."""
 
     def __init__(self, limit: int = BYTES_MAX) -> None:
         """Two answers always fit, even if they are larger than ``limit``: a large one must be able to finish."""
         self._limit = limit
-        self._weights: dict[Unsent, int] = {}
-        self._shared: dict[Parts, tuple[Parts, int]] = {}  # the bytes in use, and the number of their readers
+        self._own: dict[Unsent, int] = {}  # bytes of its connection and its short parts
+        self._shared: dict[bytes, _Shared] = {}
         self._throttle = Throttle()
         self.held = 0  # bytes, as they count for the limit
 
     def add(self, answer: Unsent) -> None:
-        """Count an answer, unless it is known, and disconnect other readers if necessary. May replace ``parts`` by equal ones."""
-        if answer in self._weights:
+        """Count an answer, unless it is known, and disconnect other readers if necessary. May replace parts by equal ones."""
+        if answer in self._own:
             return
         now = answer.moved_at = asyncio.get_running_loop().time()
-        answer.parts, readers = self._shared.get(answer.parts, (answer.parts, 0))
-        self._shared[answer.parts] = answer.parts, readers + 1
-        weight = self._weights[answer] = min(sum(map(len, answer.parts)), self._limit // 2 - PER_READER)
-        self.held += PER_READER + (0 if readers else weight)
-        while self.held > self._limit:
+        scale = min(1.0, (self._limit // 2 - PER_READER) / (sum(map(len, answer.parts)) or 1))
+        answer.parts = tuple(
+            each if len(each) < _SHARED_MIN else self._share(each, answer, scale) for each in answer.parts
+        )
+        self._own[answer] = PER_READER + int(scale * sum(len(each) for each in answer.parts if len(each) < _SHARED_MIN))
+        self.held += self._own[answer]
+        while self.held > self._limit and len(self._own) > 1:
             slowest = self._to_disconnect(answer, now)
             if self._throttle.allows("disconnected", now):
                 _log.warning("disconnected a slow reader, because too many answers are waiting", client=slowest.owner)
@@ -65,20 +77,30 @@ class SlowReaders:
 
     def remove(self, answer: Unsent) -> None:
         """Forget an answer that has left, or whose reader is gone; ignore an unknown one."""
-        if (weight := self._weights.pop(answer, None)) is None:
+        if answer not in self._own:
             return
-        parts, readers = self._shared.pop(answer.parts)
-        if readers > 1:
-            self._shared[parts] = parts, readers - 1
-        self.held -= PER_READER + (0 if readers > 1 else weight)
+        self.held -= self._own.pop(answer)
+        for shared in {self._shared[each] for each in answer.parts if len(each) >= _SHARED_MIN}:
+            del shared.readers[answer]
+            if not shared.readers:
+                self.held -= self._shared.pop(shared.part).weight
+
+    def _share(self, part: bytes, answer: Unsent, scale: float) -> bytes:
+        if (shared := self._shared.get(part)) is None:
+            shared = self._shared[part] = _Shared(part, int(scale * len(part)))
+            self.held += shared.weight
+        shared.readers[answer] = None
+        return shared.part
 
     def _to_disconnect(self, newest: Unsent, now: float) -> Unsent:
         held = Counter[str]()
-        for each, weight in self._weights.items():
-            held[each.owner] += PER_READER + weight // self._shared[each.parts][1]
+        for each, own in self._own.items():
+            held[each.owner] += own
+        for shared in self._shared.values():  # for its latest reader, so that the earlier ones finish
+            held[next(reversed(shared.readers)).owner] += shared.weight
 
         def rank(answer: Unsent) -> tuple[int, float, int]:
             silence = now - answer.moved_at
             return held[answer.owner], silence if silence >= STALLED else 0.0, -answer.sent
 
-        return max((each for each in self._weights if each is not newest), key=rank)
+        return max((each for each in self._own if each is not newest), key=rank)

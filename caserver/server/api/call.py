@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -270,6 +271,7 @@ class Reply(Struct, frozen=True, eq=False):
     content_type: str = "application/json"
     status: int = 200
     pieces: Sequence[bytes] | None = None  # body to send in chunks, without compression
+    cuts: re.Pattern[bytes] | None = None  # one group; splits a long body so that parts equal those of other answers
     is_shared: bool = False  # many requests get this same object, so its encoding is kept; it has no ETag and no secret
     on_end: Callable[[bool], None] | None = None  # learns whether the client was still there to get the reply
 

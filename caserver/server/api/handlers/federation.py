@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from msgspec.structs import replace
 
 from caserver.common.environment import epoch_seconds
@@ -31,6 +33,8 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.levels import require_level
 
 _PARAMETER_MAX = 255  # characters of a nonce or a trust domain
+# After a change, all hosts ask at once. Their answers name other services, but must share the memory of roots and keys.
+_AROUND_KEYS = re.compile(rb'("(?:Roots|AddedAt)":)')
 
 
 async def list_partners(node: NodeView, call: Call) -> Reply:
@@ -142,7 +146,7 @@ async def read_bundles(node: NodeView, call: Call) -> Reply:
         },
         refused=tuple(sorted(asked - allowed)),
     )
-    return json_reply(node, call, document)
+    return replace(json_reply(node, call, document), cuts=_AROUND_KEYS)
 
 
 async def get_offer(node: NodeView, call: Call) -> Reply:

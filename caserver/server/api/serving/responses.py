@@ -134,7 +134,7 @@ def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip:
         return data
     if reply.pieces is not None:
         return data, _in_chunks(reply.pieces) if request.version == _VERSION else tuple(reply.pieces)
-    return data + body if len(body) <= SLICE else (data, (body,))
+    return data + body if len(body) <= SLICE else (data, tuple(reply.cuts.split(body)) if reply.cuts else (body,))
 
 
 def _in_chunks(pieces: Sequence[bytes]) -> Parts:

@@ -56,8 +56,21 @@ async def test_two_answers_above_the_limit_fit_and_leave_nothing_behind():
     assert (crowd.gone, crowd.readers.held) == (["a"], 0)
 
 
+async def test_a_common_part_counts_once_and_until_its_last_reader_is_gone():
+    readers = SlowReaders()
+    first, second = (Unsent((name, bytes(SIZE), bytes(SIZE)), "a", list) for name in (b"web", b"db"))
+    for each in (first, second):
+        readers.add(each)
+    held = [readers.held]
+    for each in (first, second):
+        readers.remove(each)
+        held.append(readers.held)
+
+    assert held == [SIZE + 2 * PER_READER + 5, SIZE + PER_READER + 2, 0]
+
+
 async def test_readers_of_one_answer_count_for_their_connections():
     crowd = Crowd()
     answers = [crowd.add("same") for _ in range(20)]
 
-    assert (len(crowd.gone), len({id(each.parts) for each in answers})) == (7, 1)
+    assert (len(crowd.gone), len({id(each.parts[0]) for each in answers})) == (7, 1)
