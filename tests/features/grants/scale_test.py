@@ -12,10 +12,12 @@ from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.claims import NO_GRANT, all_claims, changed_services
 from caserver.server.state.machine.grants_apply import other_owners
 from caserver.server.state.machine.indexes import NameIndex
+from caserver.server.state.machine.ledger import expired, record
 from caserver.server.state.stored.commands import SetServiceGrant
 from caserver.server.state.stored.login import Claim
-from caserver.server.state.stored.model import FreedName, Grants, ServiceGrant
+from caserver.server.state.stored.model import HOUR, FreedName, Grants, LeafBatch, Ledger, ServiceGrant
 from caserver.server.state.stored.results import Applied
+from caserver.server.state.views.denial import LastExpiries, remaining
 from caserver.server.state.views.leaf_contents import grant_for, omitted_claims
 from tests.features.grants import state_test
 from tests.testkit.builders.states import NOW
@@ -65,7 +67,7 @@ def test_set_replace_and_delete_read_no_name_of_another_service():
         reads.append(Watched.reads)
 
     assert reads[0] >= 1000, "the tables are read once"
-    assert max(reads[1:]) < 20, "only a table that splits a node reads a neighbour"
+    assert max(reads[1:]) < 250, "a table that splits a node reads up to 16 neighbours; a search reads 500"
 
 
 def test_owners_and_omissions_agree_with_a_search_of_all_grants():
@@ -102,3 +104,29 @@ def test_changed_keys_are_known_for_recent_steps(steps):
     assert index.changed_keys(first, table) == (None if steps == 200 else set(range(steps)))
     assert {*index.find(table, "a")} == {"kept", *range(steps)}
     assert [*index.find(first, "a")] == ["kept"]
+
+
+def with_leaves(state, not_after, *services):
+    batch = LeafBatch("root", NOW, not_after, services, (None,) * len(services))
+    return replace(state, ledger=record(state.ledger, batch)[0])
+
+
+def test_a_grant_reads_only_the_leaves_since_the_former_grant():
+    state, expiries = with_leaves(STATE, NOW + 60, *(Watched(f"s{n}") for n in range(500))), LastExpiries()
+    assert expiries.of(state, "web", NOW) is None
+    Watched.reads = 0
+
+    assert (expiries.of(with_leaves(state, NOW + 61, "web"), "web", NOW), Watched.reads) == (NOW + 61, 0)
+
+
+def test_the_last_expiry_agrees_with_a_search_of_the_ledger():
+    random, expiries, state, now = Random(seeded(1)), LastExpiries(), STATE, NOW
+    for _ in range(300):
+        now += random.randrange(HOUR // 4)
+        state = with_leaves(state, now + random.randrange(3 * HOUR), *random.choices("abcdefgh", k=2))
+        state = replace(state, ledger=expired(state.ledger, now))
+        if random.random() < 0.1:  # a restore or a withdrawal
+            member = random.choice(("restored_index", "roots_index"))
+            state = replace(state, ledger=Ledger(), **{member: getattr(state, member) + 1})
+        for service in random.sample("abcdefgh", random.randrange(2)):
+            assert expiries.of(state, service, now) == remaining(state.ledger, service, now).last_expires_at

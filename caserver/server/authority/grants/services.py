@@ -20,7 +20,7 @@ from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.commands import RenewService, SetServiceGrant
 from caserver.server.state.stored.model import CAState, RequestRecord, ServiceGrant
 from caserver.server.state.stored.results import Applied
-from caserver.server.state.views.denial import remaining
+from caserver.server.state.views.denial import LastExpiries
 from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import check_ttl, settings_of
 from caserver.server.state.views.pods import PodLeaves, PodWait
@@ -44,6 +44,7 @@ class ServiceGrants:
         self._pod_leaves = pod_leaves
         self._clock = clock
         self._guard = guard
+        self._expiries = LastExpiries()
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, live leaves then, and the result
 
     async def change(self, write: Write, request: _Request) -> GrantChanged:
@@ -54,7 +55,9 @@ class ServiceGrants:
     async def _decide(self, request: _Request, attempt: Attempt) -> GrantChanged:
         state, request_id, now = attempt.state, attempt.caller.request_id, epoch_seconds(self._clock)
         grant = former = grants_of(state).services.get(request.service, NO_GRANT)
-        _refuse_pattern(state, request.service, now)
+        ends = self._expiries.of(state, request.service, now)
+        if ends is None:
+            _refuse_pattern(state, request.service)
         command: RenewService | SetServiceGrant = RenewService(request_id, now, request.service)
         if isinstance(request, ChangeGrant):
             if request.names.is_given:
@@ -64,7 +67,7 @@ class ServiceGrants:
             if grant == former:
                 return GrantChanged(state.index, grant, ("Nothing changes.",), ())
         effects = tuple(self._effects(state, request.service, former, grant))
-        warnings = tuple(_warnings(state, request, former, grant, now))
+        warnings = tuple(_warnings(state, request, former, grant, ends, now))
         result = Applied(state.index) if request.dry_run else await attempt.submit(command)
         if not isinstance(result, Applied):
             raise DecideAgain("other requests changed the same grant several times; try again")
@@ -72,10 +75,8 @@ class ServiceGrants:
 
     def _window(self, state: CAState) -> float:
         """Return the seconds over which leaves are replaced. To count them reads every receipt, so a series of grants shares it."""
-        occasion, live = (
-            (state.roots_index, epoch_seconds(self._clock) // 60),
-            sum(each.live_leaves for each in state.roots),
-        )
+        occasion = state.roots_index, epoch_seconds(self._clock) // 60
+        live = sum(each.live_leaves for each in state.roots)
         counted_for, live_then, leaves = self._counted
         if occasion != counted_for or abs(live - live_then) * _RECOUNT > live_then:
             self._counted = occasion, live, (leaves := self._reissued(state))
@@ -95,11 +96,9 @@ def _repeated(service: str, state: CAState, _record: RequestRecord) -> GrantChan
     return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
 
 
-def _refuse_pattern(state: CAState, service: str, now: int) -> None:
-    """Refuse a name with a star, unless a service really has it."""
-    if "*" not in service or service in grants_of(state).services:
-        return
-    if remaining(state.ledger, service, now).last_expires_at is None:
+def _refuse_pattern(state: CAState, service: str) -> None:
+    """Refuse a name with a star that has no leaf, unless it has a grant."""
+    if "*" in service and service not in grants_of(state).services:
         raise InvalidRequest(
             "name one service, no pattern. For all services, `caserver connect ca update` sets names and lifetime, "
             "and `caserver connect ca rotate` replaces the keys"
@@ -119,9 +118,11 @@ def _wanted(state: CAState, request: ChangeGrant, former: ServiceGrant, now: int
     return grant
 
 
-def _warnings(state: CAState, request: _Request, former: ServiceGrant, grant: ServiceGrant, now: int) -> Iterator[str]:
+def _warnings(
+    state: CAState, request: _Request, former: ServiceGrant, grant: ServiceGrant, ends: int | None, now: int
+) -> Iterator[str]:
+    """``ends`` is when the last leaf of the service expires."""
     service = request.service
-    ends = remaining(state.ledger, service, now).last_expires_at
     if service in state.denied:
         yield f"{service} is denied, so it gets no new leaf before: caserver connect ca allow {last_argument(service)}"
     if ends is None:
