@@ -10,7 +10,7 @@ import os
 import re
 import shlex
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -18,7 +18,7 @@ from typing import BinaryIO, NoReturn
 from caserver.common.text import forms, pem
 from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.common.text.forms import decode as decode  # noqa: PLC0414 - for the readers of other text
-from caserver.common.text.quoting import printable
+from caserver.common.text.quoting import first_few, printable
 
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 _CONTENT_MAX = 4096  # characters that are searched in place of a path
@@ -181,14 +181,28 @@ def read_directory(directory: Path) -> str:
 
 
 def _certificates_if_any(path: Path) -> str:
-    """Pass over the keys, CRLs and notes that lie beside certificates, but not over a certificate that is cut off."""
-    text = read_text(path, may_be_empty=True, may_be_der=True)
+    """Pass over the keys, CRLs and notes that lie beside certificates, but not over a certificate in PEM that is cut off.
+
+    A SPIFFE bundle does not count: it may be that of a partner, and earlier releases passed over it.
+    """
+    raw = read_bytes(path)
     try:
-        return _certificates(path, text)
-    except Unreadable:
-        if pem.has_certificate(text):
+        text = as_text(raw, path, may_be_empty=True, may_be_der=True)
+        if _is_bundle(text):
+            _warn_once(path, "it is a SPIFFE bundle, which does not count in a directory; give it as the CA file")
+        elif pem.has_certificate_blocks(text) or pem.ignored_in_chain(text):
+            return _certificates(path, text)
+    except Unreadable as exc:
+        if pem.has_certificate(decode(raw)):
             raise
+        _warn_once(path, f"it is passed over: {exc.strerror}; {exc.remedy}")
     return ""
+
+
+def _is_bundle(text: str) -> bool:
+    with suppress(forms.WrongForm):
+        return any(each.document for each in forms.sections(text))
+    return False
 
 
 def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
@@ -202,11 +216,13 @@ def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
 
 def _certificates(path: Path, text: str) -> str:
     try:
-        found = "".join(forms.certificates(text))
+        found = "".join(forms.certificates_of(parts := forms.sections(text)))
     except forms.WrongForm as exc:
         raise _wrong(path, exc) from None
     if ignored := forms.ignored(text):
         _warn_once(path, ignored)
+    if len(domains := sorted({printable(each.domain[:255]) or "an unnamed one" for each in parts})) > 1:
+        _warn_once(path, f"it has the roots of several trust domains, and all of them count: {first_few(domains)}")
     return found
 
 

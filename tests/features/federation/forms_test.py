@@ -57,15 +57,18 @@ FORMS = {
     "base64 of PEM": base64.b64encode(PEM.encode()),
     "PKCS#7": encode_pem("PKCS7", PKCS7),
     "PKCS#7 in DER": PKCS7,
+    "list": TITLE + PEM,
+}
+BUNDLES = {
     "bundle": BUNDLE,
     "bundle in UTF-16": BUNDLE.encode("utf-16"),
     "kubectl": f'Defaulted container "server" out of: server, init\n{BUNDLE}\n',
     "from a terminal": f"\x1b[?2004l{BUNDLE}".replace("\n", "\r\n"),
-    "list": TITLE + PEM,
     "list in the format spiffe": TITLE + BUNDLE,
     "show in JSON": json.dumps(OF_SPIRE),
     "list in JSON": json.dumps({"bundles": [OF_SPIRE], "next_page_token": ""}),
 }
+FORMS |= BUNDLES
 WRONG = {  # the content, and what its refusal says
     "key": (key_pem("ec-256"), "private key"),
     "key in DER": (KEY.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()), "private key"),
@@ -101,12 +104,11 @@ class Places:
         self.file.parent.mkdir()
         self.key.write_text(key_pem("ec-256"))
 
-    async def give(self, content, *, is_wrong=False):
+    async def give(self, content, *, in_directory):
         self.file.write_bytes(content.encode() if isinstance(content, str) else content)
         found = {}
         for name, place in vars(Places).items():
-            # A directory may hold other files.
-            if name.startswith("at_") and not (is_wrong and name == "at_ca_path"):
+            if name.startswith("at_") and (in_directory or name != "at_ca_path"):
                 try:
                     found[name] = await place(self)
                 except (InvalidConfig, ClientError, OSError) as exc:
@@ -184,7 +186,7 @@ async def places(net, run, tmp_path):
 @pytest.mark.slow
 async def test_every_form_is_read_in_every_place(places):
     for form, content in FORMS.items():
-        found = await places.give(content)
+        found = await places.give(content, in_directory=form not in BUNDLES)
 
         assert found == dict.fromkeys(found, PEM), form
 
@@ -192,7 +194,7 @@ async def test_every_form_is_read_in_every_place(places):
 @pytest.mark.slow
 async def test_every_refusal_says_what_the_input_is_and_repeats_no_secret(places):
     for form, (content, reason) in WRONG.items():
-        for place, text in (await places.give(content, is_wrong=True)).items():
+        for place, text in (await places.give(content, in_directory=False)).items():
             assert reason in text, (form, place)
             assert not re.search("[A-Za-z0-9+/]{64}", text), (form, place)
 
@@ -220,6 +222,36 @@ def test_a_certificate_that_is_passed_over_gets_a_warning(tmp_path, caplog, dama
 
     assert read_authorities(tmp_path / "cas", None) == [other]
     assert "a certificate is ignored because" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        (BUNDLE, "it is a SPIFFE bundle"),
+        (json.dumps(OF_SPIRE), "it is a SPIFFE bundle"),
+        (base64.b64encode(WRONG["PKCS#12"][0]).decode(), "PKCS#12"),
+        (encode_pem("PKCS7", PKCS7)[:100], "cut off"),
+        (f"> {PEM}", "text stands before its BEGIN"),
+        (key_pem("ec-256"), ""),
+        ('{"note": 1}', ""),
+    ],
+    ids=["bundle", "of SPIRE", "PKCS#12", "cut off", "disabled", "key", "note"],
+)
+def test_other_files_in_a_ca_directory_add_no_trust_and_stop_nothing(tmp_path, caplog, content, warning):
+    other = Domain("us.example").bundle.pem
+    (tmp_path / "ca.pem").write_text(other)
+    (tmp_path / "beside").write_text(content)
+
+    assert read_authorities(None, tmp_path) == [other]
+    assert (warning in caplog.text, bool(caplog.text)) == (True, bool(warning))
+
+
+def test_a_ca_file_with_several_trust_domains_gets_a_warning(tmp_path, caplog):
+    other = Domain("us.example").bundle.pem
+    (tmp_path / "cas").write_text(TITLE + PEM + TITLE.replace("eu.", "us.") + other)
+
+    assert read_authorities(tmp_path / "cas", None) == [PEM + other]
+    assert "eu.example, us.example" in caplog.text
 
 
 def test_a_certificate_that_its_trust_settings_reject_is_not_trusted():
