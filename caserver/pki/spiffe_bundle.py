@@ -37,6 +37,7 @@ from caserver.pki.paths import oid_problems
 
 BUNDLE_MAX = 64 << 10  # bytes of all roots and keys as DER
 _KEY_ID_MAX = 256  # characters
+_KEYS_READ = 1000  # more never fit, and each takes time
 _PROOFS_MAX = 8  # CAs that are tried with each root of another trust domain
 _SHOWN = 3  # faults in one message
 REFUSED = "has a root that programs would refuse"
@@ -78,8 +79,9 @@ class Owner(Struct, frozen=True):
     """The trust domain whose bundle is read."""
 
     domain: str
-    # The other trust domains whose roots count for it. None at the first reading, which decides that.
-    upstreams: frozenset[str] | None = None
+    upstreams: frozenset[str] = frozenset()  # the other trust domains whose roots count for it
+    is_first: bool = True  # this reading may add to them
+    taken: frozenset[str] = frozenset()  # but not these: the trust domains of this cluster and of its partners
     jwt_keys: tuple[JWTKey, ...] = ()  # of its last bundle
 
 
@@ -120,13 +122,13 @@ def read_bundle(text: str, owner: Owner | None = None) -> Contents:
     own, foreign = own_roots(usable, owner) if owner else (usable, [])
     if not own and (foreign or any(each.startswith(REFUSED) for each in faults)):
         raise ValueError((*foreign, *faults)[0])
-    keys, key_faults = _jwt_keys(document)
+    keys, key_faults, unread = _jwt_keys(document, known)
     if section.document is None and known:
         keys, key_faults = [*known], ["has only certificates, so the former JWT keys stay until `partner add -replace`"]
     elif foreign and not {*keys} <= {*known}:  # a key does not say to which trust domain it belongs
         keys = [each for each in keys if each in known]
         key_faults.append("has new JWT keys that may be of that trust domain, too")
-    fitting, limits = _fitting(keys, own, known)
+    fitting, limits = _fitting(keys, own, known, unread)
     all_faults = (*foreign, *faults, *key_faults, *limits, *_unmarked(document))
     ignored += _ignored(document)
     return Contents(own, fitting, numbers.spiffe_sequence, numbers.spiffe_refresh_hint, all_faults, tuple(ignored))
@@ -211,13 +213,14 @@ def own_roots(roots: Sequence[bytes], owner: Owner) -> tuple[tuple[bytes, ...], 
 
     The holder of a root can sign every identity of the bundle's trust domain. So a root whose SPIFFE ID names another one needs
     evidence that it is an upstream CA (X509-SVID 3.2): it has signed a CA of this trust domain, or it is accepted already. At
-    the first reading it also counts if the bundle has nothing else, because the operator is then warned.
+    the first reading it also counts if the bundle has nothing else, because the operator is then warned. If the cluster knows
+    that trust domain, a wrong file is more likely.
     """
     found = {der: _certificate(der) for der in roots}
     names = {der: named_domains(root) for der, root in found.items()}
-    accepted = {owner.domain, *(owner.upstreams or ())}
-    if owner.upstreams is None and len({frozenset(each) for each in names.values()}) == 1:
-        accepted |= names[roots[0]]
+    accepted = {owner.domain, *owner.upstreams}
+    if owner.is_first and len({frozenset(each) for each in names.values()}) == 1:
+        accepted |= names[roots[0]] - owner.taken
     own = [each for der, each in found.items() if owner.domain in names[der] and each.issuer != each.subject]
     own = own[:_PROOFS_MAX]
     foreign = [der for der in roots if names[der] and accepted.isdisjoint(names[der])]
@@ -240,10 +243,11 @@ def _certificate(der: bytes) -> x509.Certificate:
     return load_certificate(encode_pem("CERTIFICATE", der))
 
 
-def _jwt_keys(document: Mapping[str, Any]) -> tuple[list[JWTKey], list[str]]:
-    """Return the keys for JWT-SVIDs, and why some are left out. ``_fitting`` checks the rest."""
-    keys, faults = [], []
-    for entry in (each for each in forms.entries(document) if each.get("use") == "jwt-svid"):
+def _jwt_keys(document: Mapping[str, Any], known: Sequence[JWTKey]) -> tuple[list[JWTKey], list[str], int]:
+    """Return the keys for JWT-SVIDs, why some are left out, and how many were not read. ``_fitting`` checks the rest."""
+    keys, faults, stored = [], [], {each.id for each in known}
+    entries = [each for each in forms.entries(document) if each.get("use") == "jwt-svid"]
+    for entry in sorted(entries, key=lambda each: str(each.get("kid")) in stored)[-_KEYS_READ:]:
         if "d" in entry:
             faults.append("has a private key for JWTs; tell its owner")
         else:
@@ -255,7 +259,8 @@ def _jwt_keys(document: Mapping[str, Any]) -> tuple[list[JWTKey], list[str]]:
         faults.append('has "jwt_authorities" that are not a list of objects')
     if not all(isinstance(name, str) for name, _ in keys):
         faults.append("has a JWT key without kid")
-    return [JWTKey(name, der or b"") for name, der in keys if isinstance(name, str)], [*dict.fromkeys(faults)]
+    found = [JWTKey(name, der or b"") for name, der in keys if isinstance(name, str)]
+    return found, [*dict.fromkeys(faults)], len(entries[_KEYS_READ:])
 
 
 def _public_key(encoded: Any) -> bytes | None:
@@ -265,19 +270,18 @@ def _public_key(encoded: Any) -> bytes | None:
 
 
 def _fitting(
-    keys: Sequence[JWTKey], roots: Sequence[bytes], known: Sequence[JWTKey]
+    keys: Sequence[JWTKey], roots: Sequence[bytes], known: Sequence[JWTKey], unread: int = 0
 ) -> tuple[tuple[JWTKey, ...], list[str]]:
     """Return the sound keys that fit beside the roots. The ``known`` ones come first, so that the choice is stable."""
     latest, before = [*dict.fromkeys(reversed(keys))], set(known)
     counts, room = Counter(each.id for each in latest), BUNDLE_MAX - sum(map(len, roots))
-    found, faults = [], []
+    limit = f"the limit is {BUNDLE_MAX >> 10} KiB. Its owner must remove old keys before it is too large to fetch"
+    too_many = f"has {len(latest) + unread} JWT keys, of which not all fit: {limit}"
+    found, faults = [], [too_many] if unread else []
     for key in sorted(latest, key=lambda each: each not in before):
         size = len(key.id) + len(key.der)
         if size > room:
-            limit = (
-                f"the limit is {BUNDLE_MAX >> 10} KiB. Its owner must remove old keys before it is too large to fetch"
-            )
-            faults.append(f"has {len(latest)} JWT keys, of which not all fit: {limit}")
+            faults.append(too_many)
         elif fault := "has two JWT keys with the same ID" if counts[key.id] > 1 else _key_fault(key):
             faults.append(fault)
         else:

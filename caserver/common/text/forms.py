@@ -329,11 +329,16 @@ def _depth(name: object, issuers: Mapping[Any, object]) -> int:
     return len(seen)
 
 
+def is_page(text: str) -> bool:
+    """Return whether a text is HTML or XML."""
+    return bool(_PAGE.match(text))
+
+
 def refusal(text: str, wanted: str) -> WrongForm:
     """Say what a text without a ``wanted``, such as "certificate", appears to be."""
     if not text.strip():
         return WrongForm("it is empty", "check the command that wrote it")
-    if _PAGE.match(text):
+    if is_page(text):
         remedy = "use the address of the file itself, which must need no sign-in"
         return WrongForm("it is a web page (HTML or XML), such as a sign-in or an error", remedy)
     for block in pem.blocks(text):

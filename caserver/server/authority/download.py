@@ -57,6 +57,7 @@ async def download(
     context: ssl.SSLContext,
     *,
     setting: str,
+    limit: int = SET_MAX,
     direct: bool = False,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it has a default
     environ: Mapping[str, str] = os.environ,
@@ -79,7 +80,7 @@ async def download(
             try:
                 async with session.get(url, allow_redirects=False, proxy=proxy, server_hostname=name) as response:
                     if response.status not in redirects or "Location" not in response.headers:
-                        return await _body(response)
+                        return await _body(response, limit)
             except aiohttp.ClientHttpProxyError as exc:  # its text has the password of the proxy
                 raise ValueError(f"HTTPS_PROXY answers with status {exc.status}; correct it, or set NO_PROXY") from None
             except aiohttp.ClientConnectorCertificateError as exc:
@@ -102,16 +103,16 @@ def _certified_name(url: str) -> str | None:
     return host.removesuffix(".") if host.endswith(".") else None
 
 
-async def _body(response: aiohttp.ClientResponse) -> bytes:
+async def _body(response: aiohttp.ClientResponse, limit: int) -> bytes:
     if response.status != HTTPStatus.OK:
         raise ValueError(f"the answer has status {response.status}")
     body = b""
     async for piece in response.content.iter_any():
-        body = _within_limit(body + piece)
-    return _unpacked(body, response.headers.get("Content-Encoding", "").strip().lower())
+        body = _within_limit(body + piece, limit)
+    return _unpacked(body, response.headers.get("Content-Encoding", "").strip().lower(), limit)
 
 
-def _unpacked(body: bytes, encoding: str) -> bytes:
+def _unpacked(body: bytes, encoding: str, limit: int) -> bytes:
     """Unpack gzip, which object stores send even to a client that has not asked for it.
 
     Another encoding is mostly a wrong label, such as "utf-8", so the reader of the body decides.
@@ -120,14 +121,14 @@ def _unpacked(body: bytes, encoding: str) -> bytes:
         return body
     try:
         with gzip.GzipFile(fileobj=BytesIO(body)) as file:
-            return _within_limit(file.read(SET_MAX + 1))
+            return _within_limit(file.read(limit + 1), limit)
     except (OSError, EOFError, zlib.error):
         raise ValueError("the answer is damaged gzip; store the file again, or serve it uncompressed") from None
 
 
-def _within_limit(body: bytes) -> bytes:
-    if len(body) > SET_MAX:
-        raise ValueError(f"the answer has more than {SET_MAX >> 10} KiB")
+def _within_limit(body: bytes, limit: int) -> bytes:
+    if len(body) > limit:
+        raise ValueError(f"the answer has more than {limit >> 10} KiB")
     return body
 
 

@@ -194,7 +194,8 @@ async def test_https_spiffe_verifies_an_endpoint_of_a_third_domain_with_the_bund
         ("127.0.0.1", "/moved", 0, ""),
         ("other.test", "/", 0, "certificate verify failed"),
         ("127.0.0.1", "/plain", 0, "without https"),
-        ("127.0.0.1", "/", SET_MAX, "more than 256 KiB"),
+        ("127.0.0.1", "/", SET_MAX, ""),
+        ("127.0.0.1", "/", 4 * SET_MAX, "more than 1024 KiB"),
     ],
 )
 async def test_https_web_verifies_the_host_name_and_has_limits(tmp_path, host, path, size, refusal):

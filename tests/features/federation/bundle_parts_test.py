@@ -136,6 +136,38 @@ async def test_a_partner_moves_below_an_upstream_root_with_a_ca_that_it_has_sign
     assert us.foreign_roots == {EU.root, OTHER.root}
 
 
+async def test_the_file_of_this_cluster_or_of_another_partner_is_refused(net):
+    us = await net.cluster("us")
+    read(await us.add(TrustDomain=OTHER.name, Profile="file", Bundle=OTHER.bundle.pem))
+
+    for name, text in ((OTHER.name, Domain(OTHER.name).bundle.pem), (us.domain, us.state.active_root.pem)):
+        serve(net, text)
+        for source in (FILE | {"Bundle": text}, WEB):
+            answer = await us.add(**source)
+            assert (answer.status, f"{name}, which must not speak for eu.example" in answer.text) == (400, True)
+
+    read(await us.add(**FILE, Bundle=bundle(root(OTHER.root), root(BELOW_OTHER))))
+    read(await us.add(**FILE, Bundle=OTHER.bundle.pem, Replace=True))  # the upstream CA is known by now
+
+
+async def test_a_new_partner_that_already_speaks_for_another_gets_a_warning(net):
+    us = await net.cluster("us")
+    read(await us.add(**FILE, Bundle=Domain(OTHER.name).bundle.pem))
+
+    added = read(await us.add(TrustDomain=OTHER.name, Profile="file", Bundle=OTHER.bundle.pem))
+
+    assert "the bundle of eu.example has a root of other.example" in added["Warnings"][-1]
+
+
+async def test_a_replacement_may_have_another_upstream_ca(net):
+    us = await net.cluster("us")
+    read(await us.add(**FILE, Bundle=Domain("impostor.example").bundle.pem))
+
+    read(await us.add(**FILE, Bundle=OTHER.bundle.pem, Replace=True))
+
+    assert us.foreign_roots == {OTHER.root}
+
+
 async def test_a_mixed_bundle_of_an_earlier_release_stays_and_is_reported_until_it_is_replaced(net):
     us, both = await net.cluster("us"), (EU.root, OTHER.root)
     read(await us.add(**FILE, Bundle=EU.bundle.pem))
@@ -162,6 +194,7 @@ async def test_an_endpoint_that_becomes_unusable_never_ends_trust_in_silence(net
         (bundle(root(NEXT.root, use=None), JWK | {"use": None}), {EU.root}, 'none of its 2 entries has "use"'),
         (bundle(JWK | {"use": "sig"}), {EU.root}, "plain JWK set"),
         ("<!doctype html><title>Sign in</title>", {EU.root}, "web page"),
+        (f"<html>Our certificate:<pre>\n{COMPANY.bundle.pem}</pre></html>", {EU.root}, "web page"),
         ("", {EU.root}, "it is empty"),
         (NEXT.bundle.pem, {NEXT.root}, "the former JWT keys stay"),
         (bundle(root(EU.root), root(NEXT.root, kty="OKP")), {EU.root}, "Ed25519"),
@@ -197,6 +230,15 @@ async def test_too_many_jwt_keys_do_not_hold_up_a_new_root_or_push_out_a_stored_
 
     assert (us.foreign_roots, us.partner.bundle, EU.jwt.public in stored.jwt_keys) == ({NEXT.root}, stored, True)
     assert "301 JWT keys, of which not all fit" in problem
+
+
+def test_of_thousands_of_jwt_keys_the_stored_and_the_last_ones_count():
+    keys = [JWK, *(JWK | {"kid": f"{number:032}"} for number in range(2000))]
+
+    found = read_bundle(bundle(root(NEXT.root), *keys), Owner(EU.name, jwt_keys=(EU.jwt.public,)))
+
+    assert (found.roots, {JWK["kid"], keys[-1]["kid"]} <= {each.id for each in found.jwt_keys}) == ((NEXT.root,), True)
+    assert "2001 JWT keys, of which not all fit" in found.fault
 
 
 async def test_a_service_without_a_leaf_gets_a_warning(net):

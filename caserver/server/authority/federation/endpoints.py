@@ -22,7 +22,7 @@ from caserver.pki.spiffe import domain_of
 from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_bundle, require_keys, section_of
 from caserver.pki.x509_svid import svid_id
 from caserver.server.acl.auth_methods import is_safe_url
-from caserver.server.authority.download import NotVerified, download
+from caserver.server.authority.download import SET_MAX, NotVerified, download
 from caserver.server.authority.federation import offers
 from caserver.server.authority.federation.offers import FetchResult
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner
@@ -31,11 +31,16 @@ from caserver.server.state.stored.model import CAState
 OFFER_EVERY = 5.0  # seconds between two questions to another caserver
 FETCH_MIN, FETCH_MAX = 10, 300  # seconds between two fetches of another endpoint, whatever its hint
 _URL_MAX, _ERROR_MAX = 2048, 600  # characters
+_ANSWER_MAX = 1 << 20  # bytes; the leader does nothing else while it reads them
 
 # Returns the document behind a URL, over TLS with this context; OSError or ValueError.
 Download = Callable[[str, ssl.SSLContext], Awaitable[bytes]]
 
-over_network: Download = partial(download, setting="the URL")
+
+async def over_network(url: str, context: ssl.SSLContext) -> bytes:
+    """Download a bundle. A verified endpoint may send more, because old JWT keys pile up in the bundles of SPIRE."""
+    limit = SET_MAX if context.verify_mode == ssl.CERT_NONE else _ANSWER_MAX
+    return await download(url, context, setting="the URL", limit=limit)
 
 
 class FetchFailed(Exception):
@@ -98,7 +103,7 @@ def stored(contents: Contents) -> Bundle:
 def owner_of(partner: Partner) -> Owner:
     """Return the rules for the next bundle of a partner: no further trust domain comes to speak for it."""
     domain = partner.trust_domain
-    return Owner(domain, other_domains(partner.bundle.roots, domain), jwt_keys=partner.bundle.jwt_keys)
+    return Owner(domain, other_domains(partner.bundle.roots, domain), is_first=False, jwt_keys=partner.bundle.jwt_keys)
 
 
 def left_out(found: Contents, *, with_ignored: bool = True) -> str:
@@ -166,7 +171,9 @@ class Fetcher:
         except NotVerified as exc:
             raise ValueError(f"{exc}; {_remedy(partner.endpoint, str(exc), ''.join(refused))}") from None
         try:
-            found = read_bundle(forms.text_of(answer), owner or owner_of(partner))
+            if forms.is_page(text := forms.text_of(answer)):  # a sign-in may show a certificate of its own
+                raise forms.refusal(text, "bundle")
+            found = read_bundle(text, owner or owner_of(partner))
             if owner and (found.faults or found.ignored):
                 require_keys(found)
         except forms.WrongForm as exc:

@@ -49,7 +49,7 @@ class Partners:
     async def _add(self, request: Federate, attempt: Attempt) -> PartnerChanged:
         state = attempt.state
         present = _replaced(state, request)
-        owner = _owner(request.trust_domain, present)
+        owner = _owner(state, request.trust_domain, present)
         wanted, in_file = _wanted(request, present, owner)
         partner, in_answer = await self._fetched(wanted, state, owner)
         self._guard.require()
@@ -68,7 +68,7 @@ class Partners:
         if not partner.endpoint.urls:
             return partner, ""
         if upstreams := other_domains(partner.bundle.roots, partner.trust_domain):
-            owner = replace(owner, upstreams=upstreams | (owner.upstreams or frozenset()))
+            owner = replace(owner, upstreams=upstreams | owner.upstreams, is_first=False)
         fetcher = Fetcher(self._download, clock=self._clock, entropy=self._entropy)
         try:
             result = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state, owner)
@@ -124,10 +124,11 @@ def _replaced(state: CAState, request: Federate) -> Partner | None:
     return present
 
 
-def _owner(domain: str, present: Partner | None) -> Owner:
+def _owner(state: CAState, domain: str, present: Partner | None) -> Owner:
     """Return the rules for the first bundle. A new source keeps the upstream CAs of the partner that it replaces."""
     before = own_roots(present.bundle.roots, Owner(domain))[0] if present else ()
-    return Owner(domain, other_domains(before, domain) or None)
+    taken = frozenset([state.trust_domain or "", *(each.trust_domain for each in partners_of(state))])
+    return Owner(domain, other_domains(before, domain), taken=taken)
 
 
 def _wanted(request: Federate, present: Partner | None, owner: Owner) -> tuple[Partner, str]:
@@ -217,6 +218,16 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
             "both trust domains have the same root, so each can sign the identities of the other, with or without "
             "federation; give each cluster a root of its own"
         )
-    others = (each for each in partners_of(state) if each.trust_domain != domain)
+    yield from _overlaps(state, partner)
+
+
+def _overlaps(state: CAState, partner: Partner) -> Iterator[str]:
+    domain = partner.trust_domain
+    others = [each for each in partners_of(state) if each.trust_domain != domain]
     if names := [each.trust_domain for each in others if {*each.bundle.roots} & {*partner.bundle.roots}]:
         yield f"it shares a root with {first_few(names)}, so each of these partners can sign the identities of the others"
+    if names := [each.trust_domain for each in others if domain in other_domains(each.bundle.roots, each.trust_domain)]:
+        yield (
+            f"the bundle of {first_few(names)} has a root of {domain}, which can sign its identities. Unless that is its "
+            "upstream CA, add that partner again with -replace and the right bundle"
+        )
