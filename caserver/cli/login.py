@@ -103,8 +103,13 @@ def _create_method(acl: ACL) -> None:
 
 
 def _show_written(acl: ACL, method: Document) -> None:
-    if "config" in acl.parsed.given and not (method.get("Config") or {}).get("BoundIssuer"):
+    from caserver.pki.jws import USABLE_KEYS, unusable_keys  # noqa: PLC0415 - loads the certificate library
+
+    config = method.get("Config") or {}
+    if "config" in acl.parsed.given and not config.get("BoundIssuer"):
         complain("Warning: without BoundIssuer, only JWTs that name no issuer can log in")
+    if config.get("JWKS") and (names := unusable_keys(config["JWKS"])):
+        complain(f"Warning: these keys of JWKS are left out: {names}. A key must be {USABLE_KEYS}, and fit its alg")
     acl.show(method, _method_text)
 
 

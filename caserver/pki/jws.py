@@ -21,6 +21,7 @@ from msgspec.json import encode
 
 from caserver.common.environment import PrivateKey
 from caserver.common.text import pem, untrusted_json
+from caserver.common.text.quoting import first_few, printable
 from caserver.pki.certificates import read_first
 from caserver.pki.keys import public_key_der, rsa_fault
 
@@ -31,6 +32,7 @@ TOKEN_MAX = 16 * 1024  # characters of a JWT
 _RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 _READERS = {"EC": "ES256", "OKP": "EdDSA", "RSA": "RS256"}  # type of a JWK -> an algorithm whose class reads it
 _CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
+USABLE_KEYS = "RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519"
 ALGORITHMS = frozenset({*_RSA, *_CURVES.values(), "EdDSA"})
 # Members of a JWK that hold no secret.
 _PUBLIC = {"kty", "use", "key_ops", "alg", "kid", "x5u", "x5c", "x5t", "x5t#S256", "crv", "x", "y", "n", "e"}
@@ -120,8 +122,17 @@ def keys_of_set(document: object) -> tuple[VerifyingKey, ...]:
         raise ValueError("has a secret key; only public keys belong there")
     found = tuple(key for each in _for_signatures(keys) if (key := _key_of_set(each)) is not None)
     if not found:
-        raise ValueError("has no usable key: RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519, for signatures")
+        raise ValueError(f"has no usable key: {USABLE_KEYS}, for signatures")
     return found
+
+
+def unusable_keys(document: Mapping[str, Any]) -> str:
+    """Name the keys for signatures that ``keys_of_set`` leaves out of a set that it accepts; empty if there are none."""
+    found = (each for each in _for_signatures(document["keys"]) if isinstance(each, dict))
+    left = (each for each in found if each.get("use", "sig") == "sig" and _key_of_set(each) is None)
+    return first_few(
+        [f'"{printable(str(each["kid"])[:100])}"' if "kid" in each else "one without kid" for each in left]
+    )
 
 
 def _for_signatures(keys: list[Any]) -> list[Any]:

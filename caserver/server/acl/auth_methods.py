@@ -100,7 +100,7 @@ def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
         except ValueError as exc:
             problem = f"error parsing public key JWTValidationPubKeys[{number}]: {exc}{_form_hint(pem)}"
             raise InvalidRequest(f"{_INVALID}{problem}") from exc
-    return tuple(found[:KEYS_MAX])  # as in ``_source_faults``
+    return tuple(found)
 
 
 def _form_hint(text: str) -> str:

@@ -11,6 +11,7 @@ import pytest
 
 from caserver.cli import main
 from tests.features.acl.commands_test import Session
+from tests.testkit.builders import jwts
 from tests.testkit.doubles.scripted import scripted_server
 
 RULE_ID = "3b30378e-f274-f343-1cb3-b51f1711e609"
@@ -110,6 +111,14 @@ def test_an_auth_method_is_created_and_shown(session: Session, tmp_path: Path, m
 def test_an_auth_method_without_an_issuer_gets_a_warning(session: Session) -> None:
     assert session.run("auth-method", "create", "-name=c1", "-config={}", answers=(METHOD | {"Config": {}},)) == 0
     assert "only JWTs that name no issuer" in session.err
+
+
+def test_an_unusable_key_of_a_set_gets_a_warning(session: Session) -> None:
+    keys = [jwts.jwk("ec-256", "good"), jwts.jwk("ec-256", "odd", alg="RS256")]
+    written = METHOD | {"Config": METHOD["Config"] | {"JWKS": {"keys": keys}}}
+
+    assert session.run("auth-method", "create", "-name=c1", "-config={}", answers=(written,)) == 0
+    assert ('"odd"' in session.err, "good" in session.err) == (True, False)
 
 
 def test_an_update_keeps_what_no_flag_names(session: Session) -> None:

@@ -7,8 +7,12 @@ import json
 from collections.abc import AsyncIterator
 
 import pytest_asyncio
+from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
+from caserver.pki.jws import key_of_pem
+from caserver.pki.keys import encode_pem, public_key_der
+from caserver.server.acl.auth_methods import KEYS_MAX, static_keys
 from caserver.server.authority.access.key_sets import PAUSE, REFRESH, KeySets
 from caserver.server.state.stored.commands import SetAuthMethod
 from caserver.server.state.stored.login import JWTConfig
@@ -107,3 +111,24 @@ async def test_a_key_set_is_read_in_any_encoding_and_another_answer_is_named(rig
 
         assert reason in rig.sets.fault(CONFIG)
         assert [key.id for key in rig.sets.keys(CONFIG)] == ["a" if reason else "b"]
+
+
+async def test_an_unusable_key_is_named_once(rig):
+    keys = [jwts.jwk("ec-256", "a"), jwts.jwk("ec-256", "odd", crv="P-0"), jwts.jwk("ec-256", "other", use="enc")]
+    rig.server.answer = json.dumps({"keys": keys}).encode()
+    with capture_logs() as logs:
+        await rig.clock.advance(2 * REFRESH)
+
+    assert await rig.names("a") == ["a"]
+    assert [(each["log_level"], each["keys"]) for each in logs] == [("warning", '"odd"')]
+
+
+def test_no_stored_file_of_keys_pushes_out_the_key_of_another():
+    many = "".join(
+        encode_pem("PUBLIC KEY", public_key_der(ec.generate_private_key(ec.SECP256R1()).public_key()))
+        for _ in range(KEYS_MAX)
+    )
+
+    keys = static_keys(JWTConfig(jwt_validation_pub_keys=(many, jwts.public_pem())))
+
+    assert key_of_pem(jwts.public_pem()).key in [each.key for each in keys]

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from caserver.common.environment import Clock, first, shielded, wait_at_most
 from caserver.common.text import forms, pem, untrusted_json
-from caserver.pki.jws import VerifyingKey, keys_of_set
+from caserver.pki.jws import USABLE_KEYS, VerifyingKey, keys_of_set, unusable_keys
 from caserver.server.authority.download import fetch
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
@@ -42,6 +42,7 @@ class Fetch(Protocol):
 
 class _Known(Struct):
     keys: tuple[VerifyingKey, ...] = ()
+    unusable: str = ""  # names of the other keys in their set
     fault: str = ""  # of the latest fetch
     fetched_at: float = float("-inf")
     fetching: asyncio.Task[None] | None = None
@@ -102,7 +103,10 @@ class KeySets:
     async def _refresh(self, source: Source, known: _Known) -> None:
         try:
             body = await self._fetch(*source, direct=self._log.state.level < LOGINS_LEVEL)
-            known.keys, fault = _keys_in(body), ""
+            (known.keys, unusable), fault = _keys_in(body), ""
+            if unusable not in ("", known.unusable):
+                _log.warning("keys of an auth method are left out", url=source[0], keys=unusable, usable=USABLE_KEYS)
+            known.unusable = unusable
         except (OSError, ValueError) as exc:
             fault = str(exc) or type(exc).__name__
         finally:
@@ -114,8 +118,8 @@ class KeySets:
         known.fault = fault
 
 
-def _keys_in(body: bytes) -> tuple[VerifyingKey, ...]:
-    """Return the keys in an answer; ValueError says what else it is."""
+def _keys_in(body: bytes) -> tuple[tuple[VerifyingKey, ...], str]:
+    """Return the keys in an answer, and the names of unusable ones; ValueError says what else it is."""
     try:
         text = forms.unwrapped(forms.text_of(body))
         if pem.blocks(text) and '"keys"' not in text:
@@ -123,7 +127,7 @@ def _keys_in(body: bytes) -> tuple[VerifyingKey, ...]:
         document, _ = forms.document_in(text, max_values=untrusted_json.MAX_VALUES)
     except forms.WrongForm as exc:
         raise ValueError(f"is not a JWK set: {exc.cause}; check JWKSURL") from None
-    return keys_of_set(document)
+    return keys_of_set(document), unusable_keys(document)
 
 
 def _source(config: JWTConfig) -> Source:
