@@ -71,6 +71,15 @@ async def test_every_edit_is_named_and_no_login(net, world, run):
     assert [each in text for each in (edited, quiet, other["AccessorID"])] == [True, False, False]
 
 
+async def test_a_token_that_loses_a_denying_policy_has_changed(net, world, run):
+    token = await made_token(world, 'service "db" { policy = "deny" }', ServiceIdentities=[{"ServiceName": "db"}])
+    await net.clock.advance(5 * MINUTE)
+
+    await run(f"acl policy delete -id={token['Policies'][0]['ID']}")
+
+    assert (await changes(run))["token", token["AccessorID"]] == "changed"
+
+
 async def test_nothing_is_unchanged_after_a_restore(net, world, run):
     us, token = net.hosts["us.test"], await made_token(world, 'acl = "write"')
     backup = await us.backup()

@@ -68,7 +68,8 @@ def _of_access(before: CAState, after: CAState, command: Command) -> Iterator[st
         case commands.SetPolicy(policy=policy):
             yield f"policy/{policy.id}"
         case commands.DeletePolicy(policy_id=policy_id):
-            yield f"policy/{policy_id}"
+            yield f"policy/{policy_id}"  # its tokens gain whatever it has denied
+            yield from (f"token/{each.accessor_id}" for each in acl.tokens.values() if policy_id in each.policies)
         case commands.SetHost(host=host) if command.token is None or command.former != host.credential:
             yield f"host/{host.id}"
         case commands.DeleteHost(host_id=host_id):
