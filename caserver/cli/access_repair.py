@@ -12,12 +12,12 @@ from typing import Any
 from caserver.cli.acl import ACL
 from caserver.cli.api import api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.management import ANONYMOUS, is_management, managing_policies, read_access
+from caserver.cli.management import ANONYMOUS, is_management, managing_policies, read_access, rights_of
 from caserver.cli.out_files import warn_of_file
 from caserver.cli.output import complain, say
 from caserver.client.client import variable
 from caserver.common.files import replacing
-from caserver.common.text.quoting import first_few
+from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.text_files import read_text
 
 _ROUNDS = 10
@@ -82,10 +82,12 @@ def _other_managers(acl: ACL, own: str) -> tuple[list[Any], set[str]]:
 
 def _delete_others(acl: ACL, own: str) -> None:
     """Repeat until none is left: until its deletion, the token of a thief can make further ones."""
-    for _ in range(_ROUNDS):
+    for rounds in range(_ROUNDS):
         others, managing = _other_managers(acl, own)
         if not others:
             say("No other management token exists.")
+            if rounds:
+                complain("Warning: each honest person or program that used one needs a new token: caserver help tokens")
             return
         for each in others:
             name = each["AccessorID"]
@@ -97,7 +99,9 @@ def _delete_others(acl: ACL, own: str) -> None:
                 say("Callers without a token had management permissions; these policies are detached now.")
             else:
                 acl.call(f"Error deleting the management token {name}", "DELETE", "token", name)
-                say(f"Deleted the management token {name} {json.dumps(each['Description'])}")
+                say(
+                    f"Deleted the management token {name} {json.dumps(each['Description'])}: {printable(rights_of(each))}"
+                )
     raise CommandFailed("Somebody keeps creating management tokens; block that caller in your firewall, and try again")
 
 
@@ -116,7 +120,8 @@ COMMANDS = (
         flags=api_flags(
             Flag(
                 "delete-others",
-                "Also delete every other token with acl:write or operator:write, as after a theft or a restore.",
+                "Also delete every other token with acl:write or operator:write, as after a theft or a restore. "
+                "This includes those of your own people and programs; `operator review` lists them.",
                 takes=Takes.NOTHING,
             )
         ),

@@ -51,3 +51,12 @@ def managing_policies(policies: list[Any]) -> set[str]:
 def is_management(token: Any, managing: Collection[str]) -> bool:
     """Return whether a token has one of these policies. It may also be the anonymous token, or that of a host."""
     return any(each["ID"] in managing for each in token.get("Policies", ()))
+
+
+def rights_of(token: Any) -> str:
+    """Return the policies and services of a token in a few words."""
+    policies = (
+        "global-management" if each["ID"] == BUILTIN_POLICY else f"policy {each['Name']}"
+        for each in token.get("Policies", ())
+    )
+    return ", ".join((*policies, *(f"service {each['ServiceName']}" for each in token.get("ServiceIdentities", ()))))

@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import Any
 
 from caserver.cli.ca.partner_sources import fingerprints, source_lines
-from caserver.cli.management import ANONYMOUS, BUILTIN_POLICY, is_management, managing_policies, permissions
+from caserver.cli.management import ANONYMOUS, BUILTIN_POLICY, is_management, managing_policies, permissions, rights_of
 
 MANAGEMENT = "management-token"
 _HOST_METHOD = "(host)"
@@ -43,7 +43,7 @@ def access_rows(tokens: list[Any], policies: list[Any], own: str) -> Iterator[Ro
         if not _is_plain_login(each):
             yield _token(each, MANAGEMENT if is_management(each, managing) else "token", own)
         elif each["AuthMethod"] != _HOST_METHOD:
-            logins.setdefault(f"of the auth method {each['AuthMethod']}: {_rights(each)}", []).append(each)
+            logins.setdefault(f"of the auth method {each['AuthMethod']}: {rights_of(each)}", []).append(each)
     for facts, group in logins.items():
         edits = (f"auth-method/{group[0]['AuthMethod'].lower()}",)
         yield Row("token", "", f"{len(group)} from logins {facts}", group, created=group[0]["CreateTime"], edits=edits)
@@ -64,7 +64,7 @@ def _is_plain_login(token: Any) -> bool:
 
 
 def _token(token: Any, kind: str, own: str) -> Row:
-    name, rights = token["AccessorID"], _rights(token)
+    name, rights = token["AccessorID"], rights_of(token)
     notes = {own: "YOURS", ANONYMOUS: "EVERY CALLER WITHOUT A TOKEN"}.get(name, token["CreateTime"])
     login = f", login by {token['AuthMethod']}" if token.get("AuthMethod") else ""
     return Row(
@@ -77,14 +77,6 @@ def _token(token: Any, kind: str, own: str) -> Row:
         edits=(f"token/{name}", *(f"policy/{each['ID']}" for each in token.get("Policies", ()))),
         is_routine=name == ANONYMOUS and not rights,
     )
-
-
-def _rights(token: Any) -> str:
-    policies = (
-        "global-management" if each["ID"] == BUILTIN_POLICY else f"policy {each['Name']}"
-        for each in token.get("Policies", ())
-    )
-    return ", ".join((*policies, *(f"service {each['ServiceName']}" for each in token.get("ServiceIdentities", ()))))
 
 
 def host_rows(hosts: list[Any]) -> Iterator[Row]:

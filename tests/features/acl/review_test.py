@@ -50,8 +50,9 @@ async def test_only_the_new_management_token_survives(world, run, tmp_path):
     read(await put(world, f"/v1/acl/token/{ANONYMOUS}", {"Policies": [*GLOBAL, *reader["Policies"]]}))
 
     assert managers[0]["AccessorID"] in await run(f"acl token replace -token-file={file}")
-    await run(f"acl token replace -token-file={file} -delete-others")
+    printed = await run(f"acl token replace -token-file={file} -delete-others")
 
+    assert all(each in printed for each in (f"policy {managers[1]['Policies'][0]['Name']}", "needs a new token"))
     for secret in (MASTER, *(each["SecretID"] for each in (of_host, *managers))):
         assert "ACL not found" in (await get(world, "/v1/acl/token/self", secret)).text
     assert [(await get(world, "/v1/acl/tokens", each)).status for each in (file.read_text().strip(), "")] == [200, 403]
