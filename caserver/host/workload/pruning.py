@@ -10,7 +10,7 @@ from caserver.client.leaf import Foreign
 def needs_restart(before: Foreign, after: Foreign, now: float) -> bool:
     """Return whether a program that keeps the roots ``before`` would accept other peers than with those ``after``.
 
-    SPIRE removes an expired root every day. TLS libraries refuse such a root anyway, so its removal needs no restart. The last
+    SPIRE removes an expired root every day. OpenSSL and Go refuse such a root anyway, so its removal needs no restart. The last
     root of a partner always does, because a wrong clock must not keep a removed partner trusted.
     """
     old, new = ({each.trust_domain: set(each.roots) for each in part if each.roots} for part in (before, after))
