@@ -1,5 +1,6 @@
 """What ``install`` adds to existing files and to the unit, and which files ``install`` and ``uninstall`` keep."""
 
+import asyncio
 import re
 from pathlib import Path
 
@@ -7,9 +8,11 @@ import pytest
 
 import caserver.server
 from caserver.cli import main
-from caserver.cli.install_wait import wait_for_cluster
+from caserver.cli.install_wait import _reasons, wait_for_cluster
+from caserver.client import ClientSettings
 from caserver.common.settings.document import read
 from caserver.server.config.agent_config import AgentConfig
+from tests.contract.acl_world import guarded
 from tests.contract.cli import uninstall_test
 from tests.contract.cli.init_test import PORTS
 from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit
@@ -70,6 +73,14 @@ def test_erase_keeps_the_files_of_the_operator_and_the_secret_that_they_may_need
     assert "    /var/lib/caserver/tokens (your own)\n" in capsys.readouterr().out
 
 
+def test_erase_keeps_the_secret_for_a_packed_backup(server):
+    server.write("var/lib/caserver-backups/old.snap.xz", "text")
+
+    server.uninstall(erase=True)
+
+    assert SECRET in left(server)
+
+
 def test_erase_keeps_a_key_beside_the_settings(server):
     server.write("etc/caserver/conf.d/https.key", "key")
 
@@ -127,3 +138,12 @@ def test_install_does_not_wait_for_a_server_that_is_not_installed_yet(tmp_path, 
     wait_for_cluster(AgentConfig.load([f"{tmp_path}/ca1/agent.hcl"], flags={}, environ={}, hostname="ca1"))
 
     assert "does not answer yet" in capsys.readouterr().out
+
+
+async def test_install_sees_that_a_server_has_no_leader_yet():
+    async with guarded(dev=False, node="n1", leader="n2") as world:
+        settings = ClientSettings("{}:{}".format(*world.server.addresses[0]))
+        assert await asyncio.to_thread(_reasons, settings) == []
+        world.log.step_down()
+
+        assert "leader" in " ".join(await asyncio.to_thread(_reasons, settings))

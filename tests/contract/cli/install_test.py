@@ -26,6 +26,7 @@ from tests.testkit.processes.cluster import agent_command, free_ports, wait_for
 
 AGENT, SECRET = "etc/caserver/conf.d/agent.hcl", "etc/caserver/cluster_secret"
 UNIT, WORKLOAD = "etc/systemd/system/caserver.service", "etc/caserver/workload.hcl"
+FAR_NAME = "0x7f000002"  # a name that the resolver reads as 127.0.0.2, where the server does not listen
 WEB = ("-service=web", "-out=/run/caserver/web")
 
 
@@ -301,7 +302,7 @@ def admin(tmp_path_factory):
     """Run a server, and return the variables of its operator."""
     out = tmp_path_factory.mktemp("cluster")
     ports = [f"-{name}-port={port}" for name, port in zip(PORTS, free_ports(4), strict=True)]
-    assert main(["init", f"-out={out}", *ports, "ca1=127.0.0.1"], {}) == 0
+    assert main(["init", f"-out={out}", f"-name={FAR_NAME}", *ports, "ca1=127.0.0.1"], {}) == 0
     command, environ = agent_command("agent", f"-config-file={out}/ca1/agent.hcl"), sourced(out)
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
         try:

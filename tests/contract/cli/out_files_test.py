@@ -6,9 +6,12 @@ import uuid
 
 import pytest
 
+from caserver.cli.out_files import is_stream
 from tests.contract.acl_world import MASTER, guarded
+from tests.features.backups.api_test import CONSULS
 from tests.features.hosts import commands_test as hosts_test
 from tests.testkit.builders import mesh
+from tests.testkit.doubles.users import believing_to_be
 from tests.testkit.keys import key_pem
 
 world, run = hosts_test.world, hosts_test.run
@@ -111,6 +114,14 @@ async def test_a_repeated_command_replaces_its_output(run, tmp_path, command):
     assert (file.read_bytes() != first, [*tmp_path.iterdir()]) == (True, [file])
 
 
+async def test_a_snapshot_of_consul_stays(run, tmp_path):
+    (tmp_path / "backup").write_bytes(CONSULS.read_bytes())
+
+    await run(f"snapshot save {tmp_path}/backup")
+
+    assert (tmp_path / "backup.kept-1").read_bytes() == CONSULS.read_bytes()
+
+
 async def test_a_token_replaces_none_of_another_cluster_or_with_other_permissions(run, tmp_path):
     async with guarded(cluster_id=str(uuid.uuid4()), seed=2) as other:
         await run(f"{TOKEN} -out={tmp_path}/token -http-addr={hosts_test.address(other)}")
@@ -180,6 +191,16 @@ async def test_descriptors_and_pipes_get_the_output_and_stay(run, tmp_path):
 
     assert re.fullmatch(r"(?s)before\n-----BEGIN CERT.*-----\nafter\n", (tmp_path / "log").read_text())
     assert ((tmp_path / "stdout").is_symlink(), (tmp_path / "pipe").is_fifo()) == (True, True)
+
+
+def test_the_link_of_another_user_is_no_stream(tmp_path):
+    (link := tmp_path / "key").symlink_to(os.devnull)
+    assert is_stream(link)
+    if os.geteuid() == 0:
+        os.lchown(link, 4711, 4711)
+
+    with believing_to_be():
+        assert not is_stream(link)
 
 
 async def test_a_deletion_never_claims_what_it_has_not_done(run, tmp_path):

@@ -16,6 +16,7 @@ from caserver.client import Client, ClientSettings, Secret
 from caserver.client.authorities import PATH, Authorities
 from caserver.client.client import NotConnected
 from caserver.client.servers import Servers
+from caserver.client.tunnel import Route
 from caserver.common.net.proxy import Proxy
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
@@ -124,6 +125,23 @@ def test_a_server_that_can_be_reached_is_never_called_through_the_proxy(proxy, p
 def test_the_proxy_is_used_behind_a_firewall_that_drops_packets(port, settings):
     with socket.create_server(("127.0.0.3", port), backlog=0), socket.create_connection(("127.0.0.3", port)):
         assert Client(replace(settings, address=f"https://{SILENT}:{port}")).roots().json()["Roots"]
+
+
+@pytest.mark.slow
+def test_a_slow_server_is_reached_directly_after_the_handshake_in_a_tunnel_has_failed(proxy, port):
+    address, peers = ("127.0.0.3", port), []
+    with socket.create_server(address, backlog=0) as listener, socket.create_connection(address):
+
+        def secure(connected):
+            with connected:
+                peers.append(connected.getpeername())
+            if len(peers) == 1:
+                listener.accept()[0].close()  # makes room for the direct connection
+                raise ssl.SSLCertVerificationError
+
+        Route(Proxy(proxy.address), "127.0.3", port, obstacle="").open(30, secure)
+
+    assert peers == [proxy.server_address, address]
 
 
 @pytest.mark.parametrize(

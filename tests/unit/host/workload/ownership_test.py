@@ -135,6 +135,28 @@ def test_own_versions_go_after_the_settings_and_the_roots_have_changed(web, host
     assert len([each for each in web.directory.iterdir() if each.is_dir() and not each.is_symlink()]) == 1
 
 
+def test_a_key_with_another_mode_goes_after_its_root_is_gone(web, host):
+    (write(web, host) / "key.pem").chmod(0o640)
+    host.add_root()
+    host.withdraw()
+
+    renew(web, host)
+
+    assert not any("PRIVATE KEY" in each for each in kept(web.directory).values())
+
+
+def test_a_link_with_the_name_of_a_version_leads_to_no_deletion(web, host, tmp_path):
+    other = write(replace(web, directory=tmp_path / "other"), host)
+    (other / "notes").write_text("text")
+    before = sorted(other.iterdir())
+    web.directory.mkdir(parents=True)
+    (web.directory / other.name).symlink_to(other)
+
+    renew(web, host)
+
+    assert sorted(other.iterdir()) == before
+
+
 def test_a_truststore_that_the_operator_has_changed_is_kept(web, host, tmp_path):
     (password := tmp_path / "password").write_text("changeit")
     web = replace(web, pkcs12_password_file=password)
