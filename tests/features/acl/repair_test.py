@@ -7,18 +7,19 @@ import json
 import pytest
 
 from caserver.cli import main
+from caserver.cli.management import BUILTIN_POLICY
 from tests.testkit.doubles.scripted import scripted_server
 
 OLD, NEW = (json.dumps({"AccessorID": name, "SecretID": f"{name}-secret"}) for name in ("old", "new"))
 UNKNOWN, DENIED, DELETED = ("ACL not found", 403), ("Permission denied", 403), ("true", 200)
 
 
-def replace(file, *answers):
+def replace(file, *answers, flags=()):
     """Return the exit code, and each write with its token."""
     with scripted_server() as server:
         server.first = [each if isinstance(each, tuple) else (each, 200) for each in answers]
         server.answers("[]")  # the lists of policies and tokens
-        code = main(["acl", "token", "replace", f"-http-addr={server.address}", f"-token-file={file}"], {})
+        code = main(["acl", "token", "replace", f"-http-addr={server.address}", f"-token-file={file}", *flags], {})
     return code, [(each.target, each.headers["X-Consul-Token"]) for each in server.asked if each.method != "GET"]
 
 
@@ -63,6 +64,18 @@ def test_an_unknown_token_at_the_name_of_the_new_one_is_set_aside(file):
 
     assert replace(file, OLD, UNKNOWN, NEW, DELETED)[0] == 0
     assert sorted(tokens(file).values()) == ["new-secret", "of-another-cluster"]
+
+
+def test_a_token_that_the_thief_makes_meanwhile_is_deleted_too(file):
+    def listed(*names):
+        tokens = [{"AccessorID": each, "Description": "", "Policies": [{"ID": BUILTIN_POLICY}]} for each in names]
+        return "[]", json.dumps(tokens), "[]"  # between two lists of policies
+
+    answers = OLD, NEW, DELETED, *listed("new", "first"), DELETED, *listed("new", "second"), DELETED, *listed("new")
+
+    code, writes = replace(file, *answers, flags=["-delete-others"])
+
+    assert (code, [target for target, _ in writes[2:]]) == (0, ["/v1/acl/token/first", "/v1/acl/token/second"])
 
 
 def test_an_empty_file_is_named_as_the_fault(file, capsys):

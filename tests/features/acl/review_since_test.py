@@ -12,6 +12,7 @@ from tests.features.acl import review_test
 from tests.features.acl.review_test import joined
 from tests.features.hosts.api_test import OTHER_KEY, join, proof
 from tests.testkit.builders import jwts
+from tests.testkit.doubles.partners import Domain
 
 net, world, run = review_test.net, review_test.world, review_test.run
 
@@ -23,6 +24,7 @@ async def changes(run, since="2m"):
     return {(each["Kind"], each["ID"]): each["Change"] for each in found["Objects"]}
 
 
+@pytest.mark.slow
 async def test_every_edit_is_named_and_no_login(net, world, run):
     us, eu = net.hosts["us.test"], await net.cluster("eu")
     read(await us.add(eu))
@@ -78,6 +80,21 @@ async def test_a_token_that_loses_a_denying_policy_has_changed(net, world, run):
     await run(f"acl policy delete -id={token['Policies'][0]['ID']}")
 
     assert (await changes(run))["token", token["AccessorID"]] == "changed"
+
+
+async def test_a_hosts_token_a_partners_services_and_a_new_root_are_named(net, world, run):
+    us, (_, token) = net.hosts["us.test"], await joined(world, "web-1")
+    read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=Domain("eu.example").bundle.pem))
+    await net.clock.advance(5 * MINUTE)
+
+    widened = {"Local": True, "ServiceIdentities": [{"ServiceName": "db"}]}
+    read(await put(world, f"/v1/acl/token/{token['AccessorID']}", widened))
+    await us.do("partner/eu.example", {"Services": ["db"]})
+    await us.do("rotate")
+
+    found = await changes(run)
+    edited = ("token", token["AccessorID"]), ("partner", "eu.example"), ("root", us.state.active_root.id)
+    assert [found.get(each) for each in edited] == ["changed"] * 3
 
 
 async def test_nothing_is_unchanged_after_a_restore(net, world, run):

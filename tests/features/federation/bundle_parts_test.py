@@ -150,6 +150,14 @@ async def test_the_file_of_this_cluster_or_of_another_partner_is_refused(net):
     read(await us.add(**FILE, Bundle=OTHER.bundle.pem, Replace=True))  # the upstream CA is known by now
 
 
+def test_only_a_signature_proves_an_upstream_ca():
+    namesake = Domain(OTHER.name, "ec-256", like=OTHER.root)
+
+    found = read_bundle(bundle(*map(root, (EU.root, namesake.root, BELOW_OTHER))), Owner(EU.name))
+
+    assert {*found.roots} == {EU.root, BELOW_OTHER}
+
+
 async def test_a_new_partner_that_already_speaks_for_another_gets_a_warning(net):
     us = await net.cluster("us")
     read(await us.add(**FILE, Bundle=Domain(OTHER.name).bundle.pem))
@@ -220,6 +228,7 @@ async def test_add_names_what_it_leaves_out_and_refuses_if_that_is_everything(ne
     assert await problem_after(net, us, bundle(root(EU.root), unknown)) == ""
 
 
+@pytest.mark.slow
 async def test_too_many_jwt_keys_do_not_hold_up_a_new_root_or_push_out_a_stored_key(net):
     us = await following(net, bundle(root(EU.root), JWK))
     keys = [JWK, *(JWK | {"kid": f"{number:0200}"} for number in range(300))]

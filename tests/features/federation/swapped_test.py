@@ -6,7 +6,9 @@ from caserver.client.model.bundles import Bundles, learned
 from caserver.pki.bundle_list import BundleList
 from caserver.pki.certificates import der_fingerprint
 from caserver.server.state.log import submit
+from caserver.server.state.machine.federation_apply import is_same_source
 from caserver.server.state.stored.commands import RefreshPartner
+from caserver.server.state.stored.federation import Bundle, Endpoint, Partner, Remote
 from tests.contract.partners import ROUND_TRIP
 from tests.contract.revoking import read
 from tests.features.federation import commands_test
@@ -40,6 +42,14 @@ async def test_a_fresh_string_ends_the_roots_keys_and_lies_of_an_impostor(net, r
     await us.restore(backup)
     await net.clock.advance(ROUND_TRIP)
     assert us.foreign_roots == eu.roots
+
+
+def test_a_source_that_also_had_a_ca_of_the_thief_is_another_one():
+    def swapped(*authorities):
+        return Partner("eu.example", (), Endpoint("caserver"), Bundle(), Remote(authorities))
+
+    assert not is_same_source(swapped("real", "thief"), ["real"])
+    assert is_same_source(swapped("real"), ["real", "next"])
 
 
 async def test_the_list_shows_what_the_partner_reads_of_itself(net, run):

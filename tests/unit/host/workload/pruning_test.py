@@ -1,6 +1,8 @@
 """Which changes of a partner's roots restart a program."""
 
 import time
+from datetime import UTC, datetime, timedelta
+from ssl import PEM_cert_to_DER_cert
 
 import pytest
 
@@ -9,6 +11,7 @@ from caserver.host.workload.files import read_foreign, roots_change, set_applied
 from caserver.host.workload.pruning import needs_restart
 from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.partners import Domain
+from tests.testkit.rigs.nodes import operator_root
 
 OLD, NEW = Domain("eu.example").root, Domain("eu.example", "ec-256").root  # both last for 9 days
 
@@ -28,6 +31,14 @@ def test_only_the_removal_of_an_expired_root_needs_no_restart(before, after, day
     bundles = ((TrustBundle("eu.example", each),) for each in (before, after))
 
     assert needs_restart(*bundles, time.time() + days * 86400) is expected
+
+
+def test_a_withdrawal_beside_a_pruned_root_needs_the_restart():
+    start = datetime.now(UTC) - timedelta(days=9)
+    expired = PEM_cert_to_DER_cert(operator_root("ec-256", trust_domain="eu.example", start=start, days=1)["RootCert"])
+    bundles = ((TrustBundle("eu.example", each),) for each in ((expired, OLD, NEW), (NEW,)))
+
+    assert needs_restart(*bundles, time.time())
 
 
 @pytest.mark.parametrize(("days", "restarts"), [(10, False), (8, True)])
