@@ -1,8 +1,11 @@
 """The signer answers requests in each version of the API, and leaves them open as long as they may succeed."""
 
 import kubernetes_validate
+import msgspec
 import pytest
 
+from caserver.host.signer.api import Kubernetes
+from caserver.host.signer.objects import Request
 from tests.sim.mesh import changes
 from tests.sim.mesh.pods.scene import play
 from tests.sim.mesh.verifiers import by_both, from_pem
@@ -94,6 +97,19 @@ def test_a_request_whose_key_no_version_shows_waits():
         scene.until(lambda: pod.runs, 35)
 
     play(story, release=37)
+
+
+async def test_the_key_of_another_request_with_the_same_name_is_not_used():
+    spec = {"podName": "web-0", "podUID": "pod", "serviceAccountName": "web", "nodeName": "n1"}
+    with_key = {"metadata": {"name": "r", "uid": "new"}, "spec": spec | {"pkixPublicKey": b"key"}}
+
+    class OlderVersion:
+        async def call(self, *_):
+            return msgspec.json.encode({"metadata": {}, "items": [with_key]})
+
+    for uid in ("new", "deleted"):
+        request = msgspec.convert({"metadata": {"name": "r", "uid": uid}, "spec": spec}, Request)
+        assert (await Kubernetes(OlderVersion()).in_older_version(request, "v1") is None) == (uid == "deleted")
 
 
 def test_only_a_request_that_can_never_succeed_is_denied():

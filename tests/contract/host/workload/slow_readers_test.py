@@ -6,6 +6,9 @@ import tracemalloc
 
 from caserver.client.model.bundles import Partner
 from caserver.client.spiffe_messages import BUNDLES_PATH
+from caserver.common.net.unix_socket import UnixSocket
+from caserver.host.workload.attestation import ServedSocket, of_users
+from caserver.host.workload.grpc_server import serve
 from tests.contract.host.workload.grpc_server_test import HEADER, ME, path, serving  # noqa: F401 - a fixture
 from tests.testkit.doubles.identities import Host
 from tests.testkit.traffic.grpc_client import RawClient
@@ -28,3 +31,14 @@ async def test_calls_that_wait_for_the_same_bundles_share_them(path):  # noqa: F
                 tracemalloc.stop()
 
     assert held < 8 * SIZE
+
+
+async def test_an_answer_that_has_left_no_longer_counts(path):  # noqa: F811
+    server = await serve(Host("web"), ServedSocket(UnixSocket(path), of_users({"web": ME})))
+    try:
+        with RawClient(path) as client:
+            await client.message(await client.begin(BUNDLES_PATH, HEADER))
+
+            assert server.readers.held == 0
+    finally:
+        await server.close()

@@ -20,7 +20,7 @@ PACKED = {
     "/gzip": gzip.compress(b"ke") + gzip.compress(b"ys"),
     "/mislabelled": b"keys",
     "/full": gzip.compress(bytes(SET_MAX)),
-    "/swelling": gzip.compress(bytes(SET_MAX + 1)),
+    "/swelling": gzip.compress(bytes(2 * SET_MAX)) + b"damage that only an unbounded reader reaches",
     "/cut": gzip.compress(b"keys")[:-5],
 }
 
