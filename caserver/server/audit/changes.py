@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from enum import Enum, auto
+from os.path import commonprefix
 from typing import Any, assert_never, get_args
 
 import structlog
@@ -84,6 +85,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed
 
 _LONG_LIST = 50  # items; of a longer list, a line shows only those that differ
+_LONG_TEXT = 4000  # characters; of a longer text, a line omits the first lines as far as they are unchanged
 # Leaves have their own lines. The other commands change no settings.
 ROUTINE = (IssueLeaves, IssueHeldLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
 
@@ -342,4 +344,7 @@ def _shown(value: object, other: object) -> object:
         common = set(map(str, other))  # otherwise the limit of a line could cut off the very change
         own = tuple(each for each in value if str(each) not in common)
         return (*own, f"{len(value) - len(own)} unchanged") if len(own) < len(value) else value
+    if isinstance(value, str) and isinstance(other, str) and max(len(value), len(other)) > _LONG_TEXT:
+        same = commonprefix((value, other)).count("\n")  # noqa: RUF071 - these are no paths
+        return f"{same} lines unchanged\n" + value.split("\n", same)[-1] if same else value
     return value

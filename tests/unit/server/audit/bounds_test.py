@@ -9,6 +9,8 @@ from hashlib import sha256
 from random import Random
 
 import pytest
+from immutables import Map
+from msgspec.structs import replace
 
 from caserver.errors import CommitFailed, InvalidRequest, Unavailable
 from caserver.server.audit.chain import CHANGE_MAX, LINE_MAX, End, record, sealed
@@ -19,9 +21,10 @@ from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import LeavesSigned, SignLeaves
 from caserver.server.operations.request import Failure
 from caserver.server.state.machine.apply import apply
-from caserver.server.state.stored.commands import AddPartner
+from caserver.server.state.stored.commands import AddPartner, SetPolicy
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.model import CAState
+from tests.testkit.builders.acl_states import policy
 from tests.testkit.builders.partner_states import partner
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.rigs.nodes import KEYRING
@@ -108,6 +111,21 @@ def test_a_change_at_the_end_of_a_long_list_is_shown():
         ["999 unchanged"],
         ["thief", "999 unchanged"],
     ]
+
+
+def test_a_change_at_the_end_of_long_rules_is_shown():
+    rules = "".join(f'service "s{number}" {{ policy = "read" }}\n' for number in range(400))
+    states = [with_rules(each) for each in (rules, f'{rules}acl = "write"\n')]
+    fields = described(SetPolicy("r", 5, policy(), 0), *states, SecretComparer(KEYRING))
+
+    assert json.loads(line("change", **fields))["changed"]["rules"] == [
+        "400 lines unchanged\n",
+        '400 lines unchanged\nacl = "write"\n',
+    ]
+
+
+def with_rules(rules):
+    return CAState(acl=replace(CAState().acl, policies=Map({policy().id: replace(policy(), rules=rules)})))
 
 
 def test_no_value_makes_a_line_longer_than_its_limit():
