@@ -272,10 +272,7 @@ class Delivery:
     ) -> str:
         """Write a version, and keep the latest ones: a new leaf and new roots can come within milliseconds."""
         former, in_use = await self._workers.run(written_version, workload), self._in_use(workload)
-        now = self._clock.now().timestamp()
-        version = await self._workers.run(
-            write_files, workload, directory, leaf, bundle, revision, foreign, in_use, now
-        )
+        version = await self._workers.run(write_files, workload, directory, leaf, bundle, revision, foreign, in_use)
         if version != former:
             self._replaced[workload.service] = in_use | {former: self._clock.monotonic()}
         return version

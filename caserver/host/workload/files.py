@@ -46,7 +46,6 @@ from caserver.host.workload.ownership import (
     written_files,
 )
 from caserver.host.workload.password import read_password
-from caserver.host.workload.pruning import needs_restart
 from caserver.host.workload.settings import Workload
 from caserver.pki.certificates import read_all
 
@@ -141,7 +140,6 @@ def write_files(
     revision: str = "",
     foreign: Foreign = (),
     in_use: Collection[str] = (),
-    now: float = 0,
 ) -> str:
     """Write the files unless they are there, and return the name of their version.
 
@@ -159,10 +157,8 @@ def write_files(
             for name in (_DRAFT, _REMOVED):
                 shutil.rmtree(name, ignore_errors=True, dir_fd=top)
             _write_version(top, _DRAFT, workload, texts | stores)
-            is_same = _written_roots(directory / _CURRENT / ROOTS) == set(bundle.roots)
-            if (former or workload.roots_command) and (
-                not is_same or needs_restart(read_foreign(workload), foreign, now)
-            ):
+            written = _written_roots(directory / _CURRENT / ROOTS), read_foreign(workload)
+            if (former or workload.roots_command) and written != (set(bundle.roots), foreign):
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
                 _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
             _link(top, _REVISION, revision or "-")  # after a crash, the files must not look older than they are
