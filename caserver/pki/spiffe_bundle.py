@@ -81,7 +81,6 @@ class Owner(Struct, frozen=True):
     domain: str
     upstreams: frozenset[str] = frozenset()  # the other trust domains whose roots count for it
     is_first: bool = True  # this reading may add to them
-    taken: frozenset[str] = frozenset()  # but not these: the trust domains of this cluster and of its partners
     jwt_keys: tuple[JWTKey, ...] = ()  # of its last bundle
 
 
@@ -213,14 +212,13 @@ def own_roots(roots: Sequence[bytes], owner: Owner) -> tuple[tuple[bytes, ...], 
 
     The holder of a root can sign every identity of the bundle's trust domain. So a root whose SPIFFE ID names another one needs
     evidence that it is an upstream CA (X509-SVID 3.2): it has signed a CA of this trust domain, or it is accepted already. At
-    the first reading it also counts if the bundle has nothing else, because the operator is then warned. If the cluster knows
-    that trust domain, a wrong file is more likely.
+    the first reading it also counts if the bundle has nothing else, because the operator is then warned.
     """
     found = {der: _certificate(der) for der in roots}
     names = {der: named_domains(root) for der, root in found.items()}
     accepted = {owner.domain, *owner.upstreams}
     if owner.is_first and len({frozenset(each) for each in names.values()}) == 1:
-        accepted |= names[roots[0]] - owner.taken
+        accepted |= names[roots[0]]
     own = [each for der, each in found.items() if owner.domain in names[der] and each.issuer != each.subject]
     own = own[:_PROOFS_MAX]
     foreign = [der for der in roots if names[der] and accepted.isdisjoint(names[der])]

@@ -30,8 +30,8 @@ from tests.contract.acl_world import MASTER, get, put, secret_of
 from tests.contract.partners import PARTNERS, ROUND_TRIP, internet, offer, secret
 from tests.contract.revoking import read
 from tests.contract.world import waiting
-from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import key_pem, private_key
+from tests.testkit.rigs.nodes import operator_root
 
 ROOTS = "/v1/connect/ca/roots"
 
@@ -389,7 +389,7 @@ async def test_chains_are_shortened_only_after_the_partner_has_had_time_for_the_
 
 async def test_plans_name_the_partners_that_a_rotation_may_break(net):
     us, eu = await net.pair()
-    read(await us.add(TrustDomain="file.example", Profile="file", Bundle=Domain("file.example").bundle.pem))
+    read(await us.add(TrustDomain="file.example", Profile="file", Bundle=eu.state.active_root.pem))
 
     (gentle,) = (await us.do("rotate?plan"))["Warnings"]
     abrupt = " ".join((await us.do("rotate?plan&without-cross-signing"))["Warnings"])
@@ -414,7 +414,7 @@ async def test_a_caserver_that_has_us_from_a_file_confirms_our_roots_but_no_secr
 
 async def test_adding_a_partner_with_our_root_warns(net):
     us = await net.cluster("us")
-    pem = company_root(net.clock.now(), "urn:example:pki")
+    pem = operator_root("ec-256", trust_domain=us.domain, start=net.clock.now())
     read(await put(us.world, "/v1/connect/ca/configuration", {"Provider": "consul", "Config": pem}))
 
     answer = read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=pem["RootCert"]))

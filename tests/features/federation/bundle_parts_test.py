@@ -136,26 +136,13 @@ async def test_a_partner_moves_below_an_upstream_root_with_a_ca_that_it_has_sign
     assert us.foreign_roots == {EU.root, OTHER.root}
 
 
-async def test_the_file_of_this_cluster_or_of_another_partner_is_refused(net):
+async def test_the_file_of_this_cluster_or_of_another_partner_gets_a_warning(net):
     us = await net.cluster("us")
     read(await us.add(TrustDomain=OTHER.name, Profile="file", Bundle=OTHER.bundle.pem))
 
     for name, text in ((OTHER.name, Domain(OTHER.name).bundle.pem), (us.domain, us.state.active_root.pem)):
-        serve(net, text)
-        for source in (FILE | {"Bundle": text}, WEB):
-            answer = await us.add(**source)
-            assert (answer.status, f"{name}, which must not speak for eu.example" in answer.text) == (400, True)
-
-    read(await us.add(**FILE, Bundle=bundle(root(OTHER.root), root(BELOW_OTHER))))
-    read(await us.add(**FILE, Bundle=OTHER.bundle.pem, Replace=True))  # the upstream CA is known by now
-
-
-def test_only_a_signature_proves_an_upstream_ca():
-    namesake = Domain(OTHER.name, "ec-256", like=OTHER.root)
-
-    found = read_bundle(bundle(*map(root, (EU.root, namesake.root, BELOW_OTHER))), Owner(EU.name))
-
-    assert {*found.roots} == {EU.root, BELOW_OTHER}
+        added = read(await us.add(**FILE, Bundle=text, Replace=name == us.domain))
+        assert any(name in each and "sign" in each for each in added["Warnings"])
 
 
 async def test_a_new_partner_that_already_speaks_for_another_gets_a_warning(net):

@@ -9,7 +9,6 @@ import pytest_asyncio
 from caserver.cli.ca.change import patiently
 from caserver.client import UnexpectedResponse
 from tests.contract.partners import ROUND_TRIP, internet
-from tests.contract.revoking import read
 from tests.features.hosts import commands_test as hosts_test
 
 run = hosts_test.run
@@ -65,11 +64,9 @@ async def test_an_exported_bundle_is_a_file_for_a_partner(net, run, tmp_path):
     await run("connect ca jwt-issuer enable")
     (tmp_path / "bundle").write_text(await run("connect ca partner export"))
 
-    eu = await net.cluster("eu")
+    await run(f"connect ca partner add -service=web -trust-domain=copy.example -profile=file -bundle={tmp_path}/bundle")
 
-    read(await eu.add(TrustDomain=us.domain, Profile="file", Bundle=(tmp_path / "bundle").read_text()))
-
-    assert (eu.foreign_roots, len(eu.partner.bundle.jwt_keys)) == (us.roots, 2)
+    assert (us.foreign_roots, len(us.partner.bundle.jwt_keys)) == (us.roots, 2)
 
 
 async def test_settings_of_the_issuer_stay_without_their_flag(run):

@@ -49,7 +49,7 @@ class Partners:
     async def _add(self, request: Federate, attempt: Attempt) -> PartnerChanged:
         state = attempt.state
         present = _replaced(state, request)
-        owner = _owner(state, request.trust_domain, present)
+        owner = _owner(request.trust_domain, present)
         wanted, in_file = _wanted(request, present, owner)
         partner, in_answer = await self._fetched(wanted, state, owner)
         self._guard.require()
@@ -124,11 +124,10 @@ def _replaced(state: CAState, request: Federate) -> Partner | None:
     return present
 
 
-def _owner(state: CAState, domain: str, present: Partner | None) -> Owner:
+def _owner(domain: str, present: Partner | None) -> Owner:
     """Return the rules for the first bundle. A new source keeps the upstream CAs of the partner that it replaces."""
     before = own_roots(present.bundle.roots, Owner(domain))[0] if present else ()
-    taken = frozenset([state.trust_domain or "", *(each.trust_domain for each in partners_of(state))])
-    return Owner(domain, other_domains(before, domain), taken=taken)
+    return Owner(domain, other_domains(before, domain))
 
 
 def _wanted(request: Federate, present: Partner | None, owner: Owner) -> tuple[Partner, str]:
