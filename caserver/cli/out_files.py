@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import hashlib
 import os
 import stat
 from collections.abc import Iterator
@@ -12,11 +11,10 @@ from pathlib import Path
 from typing import BinaryIO
 
 from caserver.cli.output import complain
-from caserver.common.files import KEPT, IsOwn, read_regular, replacing
+from caserver.common.files import IsOwn, replacing
 from caserver.common.memory_file import file_in_memory
 
 _LINKS_MAX = 40  # as the kernel
-_MARK = "user.caserver.output"  # an extended attribute
 
 
 def warn_of_file(text: str) -> None:
@@ -62,31 +60,3 @@ def _descriptor(path: Path) -> int | None:
             break
         path = path.parent / path.readlink()
     return None
-
-
-def mark(path: Path, data: bytes) -> None:
-    """Note that the file at ``path`` is output, because its content cannot show that.
-
-    An extended attribute may get lost, or not exist. So a second file holds the note once something had to be set aside.
-    """
-    digest, note = hashlib.sha256(data).digest(), _note(path)
-    with suppress(OSError):
-        os.setxattr(path, _MARK, digest, follow_symlinks=False)
-    with suppress(OSError):
-        if os.path.lexists(note) or os.path.lexists(f"{path}{KEPT}1"):
-            with replacing(note) as file:
-                file.write(digest)
-
-
-def is_marked(path: Path, data: bytes) -> bool:
-    """Whether ``mark`` was last called with this path and ``data``."""
-    notes = []
-    with suppress(OSError):
-        notes.append(os.getxattr(path, _MARK))
-    with suppress(OSError):
-        notes.append(read_regular(_note(path), own=True))
-    return hashlib.sha256(data).digest() in notes
-
-
-def _note(path: Path) -> Path:
-    return path.parent / f".caserver-output.{path.name}"

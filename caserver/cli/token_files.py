@@ -11,8 +11,8 @@ from typing import Any
 
 from caserver.cli.api import API
 from caserver.cli.flags import CommandFailed, Parsed
-from caserver.cli.out_files import is_marked, mark
 from caserver.cli.output import complain, escaped
+from caserver.common.file_marks import is_marked, mark
 
 _TOKEN = re.compile(rb"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\n?")
 _MANAGEMENT = "00000000-0000-0000-0000-000000000001"  # ID of the policy global-management

@@ -114,7 +114,7 @@ def check_cleanups(cleanups: Iterable[Any], degraded: Iterable[Any]) -> list[Che
     return [
         Check(
             "cleanups",
-            f"{next(iter(each['Left']), 'a leftover')} stays at the provider {each['Provider']}: {each['Reason']}",
+            f"{next(iter(each['Left']), 'a leftover')} may remain at the provider {each['Provider']}: {each['Reason']}",
             f"to keep it, or after you have removed it yourself, run: caserver connect ca cleanup forget {each['ID']}",
             is_warning=True,
         )

@@ -82,9 +82,9 @@ def usable_keys(*files: Path) -> list[StoredKey]:
     return [each for each in found if each is not None]
 
 
-def adopt(key_file: Path, accepted: StoredKey) -> None:
-    """Make a key that of the host, and remove all pending ones."""
-    _write(key_file, accepted)
+def adopt(key_file: Path, accepted: StoredKey, *, had_joined: bool = False) -> None:
+    """Make a key that of the host, and remove all pending ones. ``had_joined``: a former release may have written the file."""
+    _write(key_file, accepted, had_joined=had_joined)
     discard(*_pending_files(key_file, ""), *_pending_files(key_file, "", DRAFT))  # a crash may have left a draft
 
 
@@ -114,17 +114,17 @@ def _parsed(file: Path, text: Secret) -> StoredKey:
     return StoredKey(file, text, key)
 
 
-def _is_host_key(path: Path, data: bytes) -> bool:
-    """Former releases wrote no label. Such a key looks like any other, so only its usual name shows that it is ours."""
+def _is_host_key(path: Path, data: bytes, *, had_joined: bool) -> bool:
+    """Former releases wrote no label. Such a key looks like any other, so only an earlier join shows that it is ours."""
     if data.startswith(_LABEL.encode()):
         return True
-    return path.name == "host.key" and any(pkcs8_pem(each.key).reveal().encode() == data for each in usable_keys(path))
+    return had_joined and any(pkcs8_pem(each.key).reveal().encode() == data for each in usable_keys(path))
 
 
-def _write(path: Path, stored: StoredKey) -> None:
+def _write(path: Path, stored: StoredKey, *, had_joined: bool = False) -> None:
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with replacing(path, is_own=partial(_is_host_key, path)) as file:
+        with replacing(path, is_own=partial(_is_host_key, path, had_joined=had_joined)) as file:
             file.write(stored.text.reveal().encode())
     except OSError as exc:
         raise ClientError(

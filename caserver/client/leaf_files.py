@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from caserver.common.file_marks import FOR_A_CSR, is_marked
+from caserver.common.files import read_regular
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
@@ -16,6 +19,7 @@ from caserver.pki import keys
 from caserver.pki.certificates import public_key_der, uri_sans
 from caserver.pki.spiffe import parse_service_uri
 
+_SEC1_P256 = "MHcCAQEE"  # how such a key begins in base64
 _FAULTS = (ValueError, CaserverError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
 
 
@@ -45,6 +49,21 @@ def is_leaf_file(data: bytes, beside: Iterable[bytes] = ()) -> bool:
         return all(keys.public_key_der(each.public_key()) in leaves for each in private)
     except _FAULTS:
         return False
+
+
+def may_be_sent_key(data: bytes, certificate: Path) -> bool:
+    """Whether a key can have come from the servers with the leaf in ``certificate``. An operator's key with a signed CSR must stay.
+
+    Servers send P-256 keys in SEC1. A script may convert the key, and then only the mark of the leaf shows its origin.
+    """
+    try:
+        leaf = read_regular(certificate)
+    except OSError:
+        leaf = b""
+    if is_marked(certificate, FOR_A_CSR + leaf):
+        return False
+    found = [each for each in _split(data)[0] if "PRIVATE KEY" in each.label]
+    return is_marked(certificate, leaf) or all(each.body.startswith(_SEC1_P256) for each in found)
 
 
 def is_copy(data: bytes, combined: bytes) -> bool:

@@ -64,6 +64,7 @@ ROOMS = {
         "settings",
         "join_string",
         "pod_times",
+        "file_marks",
         "files",
         "memory_file",
         "telemetry",

@@ -13,9 +13,10 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
-from caserver.cli.out_files import is_marked, mark, output_file
+from caserver.cli.out_files import output_file
 from caserver.cli.output import as_json, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
+from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
 from caserver.common.files import DRAFT, read_regular
 from caserver.common.text import pem
 from caserver.common.text.text_files import Unreadable, read_text
@@ -126,7 +127,7 @@ def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> 
     """Write the named files, or none of them. One name for both gets the certificate and the key."""
     if not (cert_out or key_out):
         return
-    from caserver.client.leaf_files import is_leaf_file  # noqa: PLC0415 - loads the certificate library
+    from caserver.client.leaf_files import is_leaf_file, may_be_sent_key  # noqa: PLC0415 - loads the certificate library
 
     if cert_out and key_out and os.path.realpath(cert_out) == os.path.realpath(key_out):
         cert_out, key = "", certificate + key
@@ -134,9 +135,12 @@ def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> 
     leaves = [certificate]
     with suppress(OSError):  # the former leaf shows that the former key is its own
         leaves += [read_regular(Path(cert_out).resolve())] if Path(cert_out).is_file() else []
+    was_sent = False
+    with suppress(OSError):  # now, because the certificate is replaced first
+        was_sent = may_be_sent_key(read_regular(Path(key_out)), Path(cert_out or key_out))
 
     def is_own_key(data: bytes) -> bool:
-        return is_marked(Path(key_out), data) or is_leaf_file(data, leaves)
+        return is_marked(Path(key_out), data) or (was_sent and is_leaf_file(data, leaves))
 
     try:
         with ExitStack() as files:
@@ -151,6 +155,8 @@ def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> 
         raise CommandFailed(f"Error writing {name}: {exc.strerror}") from exc
     if key_out:
         mark(Path(key_out), key)
+    if cert_out:
+        mark(Path(cert_out), certificate if key else FOR_A_CSR + certificate)
 
 
 def _protect_key(name: str) -> None:

@@ -183,7 +183,7 @@ def _write(state_dir: Path, joined: _Joined, key: StoredKey | None = None) -> No
         file.write(msgspec.json.format(msgspec.json.encode(joined)) + b"\n")
         file.flush()
         if key is not None:
-            adopt(state_dir / KEY_FILE, key)
+            adopt(state_dir / KEY_FILE, key, had_joined=_read(state_dir, repair=True) is not None)
 
 
 def _is_joined(data: bytes) -> bool:

@@ -3,16 +3,22 @@
 import os
 import re
 import uuid
+from ssl import PEM_cert_to_DER_cert
 
 import pytest
 
 from caserver.cli.out_files import is_stream
+from caserver.client.leaf import TrustBundle
+from caserver.common.text.fields import Secret
+from caserver.host.workload.ownership import issued_files
+from caserver.pki.csr import make_csr
+from caserver.pki.keys import load_private_key, pkcs8_pem, sec1_pem
 from tests.contract.acl_world import MASTER, guarded
 from tests.features.backups.api_test import CONSULS
 from tests.features.hosts import commands_test as hosts_test
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.users import believing_to_be
-from tests.testkit.keys import key_pem
+from tests.testkit.keys import key_pem, private_key
 
 world, run = hosts_test.world, hosts_test.run
 ROOT_KEY, ROOT = key_pem("ec-256"), mesh.root("ec-256")
@@ -41,6 +47,34 @@ async def test_a_leaf_replaces_a_leaf_and_its_key_also_after_a_script_has_joined
         certificate.write_text(certificate.read_text() + (text if service == "db" else ""))
 
     assert sorted(each.name for each in tmp_path.iterdir()) == ["crt", "key"]
+
+
+@pytest.mark.parametrize("form", ["SEC1", "PKCS#8"])
+@pytest.mark.parametrize("writer", ["command", "agent"])
+async def test_the_key_of_a_signed_csr_stays(world, run, tmp_path, form, writer):
+    certificate, key, own = tmp_path / "cert.pem", tmp_path / "key.pem", private_key("ec-256")
+    key.write_text(text := sec1_pem(own) if form == "SEC1" else pkcs8_pem(own).reveal())
+    (tmp_path / "csr").write_text(make_csr(own, f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc/web"))
+    await run(f"connect ca sign -cert-out={certificate} {tmp_path}/csr")
+    if form == "PKCS#8":
+        without_attributes(certificate)  # as an earlier release wrote it
+    is_known = form == "PKCS#8" or has_attributes(tmp_path)
+
+    if writer == "agent":
+        roots = tuple(PEM_cert_to_DER_cert(each.pem) for each in world.log.state.roots)
+        assert "cert.pem" in (replaced := issued_files(tmp_path, TrustBundle(world.log.state.trust_domain, roots), ""))
+        assert ("key.pem" not in replaced) == is_known
+    else:
+        await run(f"connect ca leaf -cert-out={certificate} -key-out={key} web")
+        assert kept(tmp_path) == ({"key.pem.kept-1": text} if is_known else {})
+
+
+async def test_keys_that_a_script_converts_do_not_pile_up(run, tmp_path):
+    for service in ("web", "db"):
+        await run(f"connect ca leaf -cert-out={tmp_path}/crt -key-out={tmp_path}/key {service}")
+        (tmp_path / "key").write_text(pkcs8_pem(load_private_key(Secret((tmp_path / "key").read_text()))).reveal())
+
+    assert len(kept(tmp_path)) == (0 if has_attributes(tmp_path) else 1)
 
 
 async def test_a_key_without_its_certificate_is_replaced_while_it_is_unchanged(run, tmp_path):

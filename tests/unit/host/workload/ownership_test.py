@@ -12,6 +12,7 @@ from caserver.client.state_file import read_state, write_state
 from caserver.common.environment import SystemEntropy
 from caserver.host.workload.files import opened, read_files, remove_versions, write_files
 from caserver.pki.certificates import read_all
+from caserver.pki.keys import load_private_key, sec1_pem
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.users import believing_to_be
@@ -75,7 +76,7 @@ def test_files_of_the_command_for_a_leaf_are_replaced_if_this_ca_issued_them(web
     other.renew("web")
     other.shorten()
     leaf, bundle = identity(host if is_of_this_ca else other)
-    texts = {"cert.pem": leaf.chain_pem, "key.pem": leaf.key.reveal(), "roots.pem": bundle.pem}
+    texts = {"cert.pem": leaf.chain_pem, "key.pem": sec1_pem(load_private_key(leaf.key)), "roots.pem": bundle.pem}
     web.directory.mkdir(parents=True)
     for name, text in texts.items():
         (web.directory / name).write_text(text)
@@ -196,12 +197,12 @@ def test_the_state_file_replaces_only_a_state_file(tmp_path, text, is_own):
     assert kept(tmp_path) == ({} if is_own else {"state.kept-1": text})
 
 
-@pytest.mark.parametrize(("name", "is_own"), [("host.key", True), ("tls.key", False)])
+@pytest.mark.parametrize(("name", "is_own"), [("host.key", True), ("host.key", False), ("tls.key", False)])
 def test_a_join_replaces_only_the_key_of_a_host(tmp_path, name, is_own):
     former = plain_key(tmp_path / name, SystemEntropy()).text.reveal()
 
     for token in ("first", "second"):
-        adopt(tmp_path / name, new_key(tmp_path / name, token, SystemEntropy()))
+        adopt(tmp_path / name, new_key(tmp_path / name, token, SystemEntropy()), had_joined=is_own)
 
     assert kept(tmp_path) == ({} if is_own else {f"{name}.kept-1": former})
 
