@@ -3,8 +3,11 @@
 import json
 from ssl import PEM_cert_to_DER_cert
 
+from msgspec.structs import replace
+
 from caserver.server.api.routes.table import ROUTES
 from caserver.server.state.stored.commands import AddPartner
+from caserver.server.state.stored.federation import Endpoint
 from tests.contract.acl_world import MASTER, guarded, put
 from tests.testkit.builders.partner_states import partner
 
@@ -18,7 +21,8 @@ def test_routes_with_the_same_body_have_the_same_limit():
 async def test_a_thousand_long_names_can_be_set_for_a_partner_and_ask_for_its_bundle():
     document = {"Services": [f"service-{number:062}" for number in range(1000)]}
     async with guarded(dev=False) as world:
-        world.log.commit(AddPartner("r", 5, 0, partner(root=PEM_cert_to_DER_cert(world.log.state.active_root.pem))))
+        added = partner(root=PEM_cert_to_DER_cert(world.log.state.active_root.pem))
+        world.log.commit(AddPartner("r", 5, 0, replace(added, endpoint=Endpoint("file"))))  # so nothing is fetched
         changed = await put(world, "/v1/connect/ca/partner/eu.example", document)
         asked, anonymous = [
             await world.fetch("POST", "/v1/connect/ca/bundles", headers, json.dumps(document).encode())
