@@ -1,6 +1,7 @@
 """A cluster destroys no key that a copy, the original or the newest backup needs."""
 
 import contextlib
+from functools import partial
 
 import pytest
 from msgspec import UNSET
@@ -112,6 +113,44 @@ async def test_a_restore_of_an_own_backup_changes_no_owner():
         await copy.node.change(RotateRoot())
 
         assert await copy.keys_after(30 * DAY) == {original.label, copy.label}
+
+
+@pytest.mark.parametrize("has_rotated", [True, False])
+async def test_a_copy_keeps_the_keys_of_another_copy_of_the_same_backup(has_rotated):
+    token = MemoryToken()
+    async with cluster(token) as lost:
+        first = begun_from(lost.node.state)
+    async with cluster(token, first, seed=2) as successor, cluster(token, first, seed=3) as drill:
+        await (successor.node.change(RotateRoot(), request_id="other") if has_rotated else successor.csr())
+        theirs = set(token.made)
+        for _ in range(2):  # its index passes that of the backup
+            await drill.node.change(RotateRoot())
+
+        await drill.restore(successor.node.state)
+        await drill.node.change(DistrustRoot(root_id=""))
+
+        assert await drill.keys_after() >= theirs
+
+
+@pytest.mark.parametrize("ids", ["ab", "ba"])  # they decide which copy has the later epochs
+async def test_a_copy_keeps_the_intermediate_of_another_copy_of_the_same_backup(ids):
+    clock, token = ManualClock(), MemoryToken()
+    vault = FakeVault(clock)
+    async with cluster(token, vault=vault, clock=clock) as lost:
+        await lost.update("vault", **VAULT)
+        await clock.advance(120)
+        first = begun_from(lost.node.state)
+    copy = partial(cluster, token, first, vault=vault, clock=clock)
+    async with copy(seed=2) as successor, copy(seed=3) as drill:
+        for lab, request_id in zip((successor, drill), ids, strict=True):
+            await lab.node.change(RenewIntermediate(), request_id=request_id)
+
+        theirs = active(successor.node).epoch
+        await drill.restore(successor.node.state)
+        await drill.node.change(RenewIntermediate(), request_id="later")
+        await clock.advance(120)
+
+        assert ("inter", theirs) in vault.issuers
 
 
 async def test_a_cluster_that_a_former_release_has_restored_keeps_its_keys_also_after_the_upgrade():

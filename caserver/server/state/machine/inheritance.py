@@ -2,7 +2,7 @@
 
 A cluster that starts from a backup has the same names for its keys as the cluster that saved the backup. That cluster may
 still run, as during a drill, and no server can tell. So a cluster destroys only the keys that it has made since it took a
-backup of another cluster. A restore of one of its own backups changes nothing about that.
+backup of another cluster. After a restore of one of its own backups, the keys that it knows stay its own.
 """
 
 from __future__ import annotations
@@ -10,13 +10,16 @@ from __future__ import annotations
 from hashlib import sha256
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from caserver.server.state.machine.device_keys import keys_in_use
+from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.stored.model import CAState, Index, Inheritance, KeyName, PendingCleanup
 
 _EPOCH_GAP = 1_000_000  # more changes than the cluster that saved the backup will ever make
+_EPOCHS_NEAR = 1000  # changes since a backup up to which a copy takes it for its own
 
 
 def inheritance_of(state: CAState) -> Inheritance | UnsetType:
@@ -28,7 +31,7 @@ def inheritance_of(state: CAState) -> Inheritance | UnsetType:
 
 def _everything(state: CAState, index: Index) -> Inheritance:
     labels = {*keys_in_use(state), *(each.destroys.label for each in state.cleanups if each.destroys)}
-    return Inheritance(index, max(state.ca_epoch, state.epoch_given), tuple(sorted(labels)))
+    return Inheritance(index, _last_epoch(state), tuple(sorted(labels)))
 
 
 def author(state: CAState) -> tuple[str | None, int]:
@@ -40,9 +43,25 @@ def author(state: CAState) -> tuple[str | None, int]:
 def restored_inheritance(restore: RestoreInputs) -> Inheritance | UnsetType:
     """Mark everything in the result as inherited, unless the snapshot is from the past of this very cluster."""
     cluster, snapshot = restore.cluster, restore.snapshot
-    if restore.is_same_ca and author(snapshot) == author(cluster) and snapshot.index <= cluster.index:
-        return cluster.inheritance
-    return _everything(restore.result, restore.index)
+    found = _everything(restore.result, restore.index)
+    is_past = restore.is_same_ca and author(snapshot) == author(cluster) and snapshot.index <= cluster.index
+    if not is_past or _has_jumped_elsewhere(snapshot, cluster):
+        return found
+    # Two copies of one backup have the same author. So a key that the cluster does not know may be that of the other one.
+    own = cluster.inheritance or Inheritance(Index(0), 0, ())
+    unknown = {*found.keys} - {*keys_in_use(cluster), *(removals_of(cluster).destroyed_keys or ())}
+    return replace(own, keys=tuple(sorted({*own.keys, *unknown}))) if unknown else cluster.inheritance
+
+
+def _has_jumped_elsewhere(snapshot: CAState, cluster: CAState) -> bool:
+    """Return whether the snapshot has the epochs of another copy of the same backup; see ``next_epoch``."""
+    if not cluster.inheritance or _last_epoch(snapshot) < cluster.inheritance.epoch + _EPOCH_GAP:
+        return False
+    return not 0 <= _last_epoch(cluster) - _last_epoch(snapshot) <= _EPOCHS_NEAR
+
+
+def _last_epoch(state: CAState) -> int:
+    return max(state.ca_epoch, state.epoch_given)
 
 
 def is_inherited_key(state: CAState, name: KeyName) -> bool:
@@ -65,7 +84,7 @@ def next_epoch(state: CAState, request_id: str) -> int:
     Names at a backend consist of cluster ID and epoch. So a cluster with an inheritance first jumps to epochs that neither the
     original nor another copy uses; otherwise it would take their next keys for its own.
     """
-    following = max(state.ca_epoch, state.epoch_given) + 1
+    following = _last_epoch(state) + 1
     if not state.inheritance or following >= (first_own := state.inheritance.epoch + _EPOCH_GAP):
         return following
     return first_own + int.from_bytes(sha256(request_id.encode(errors="replace")).digest()) % _EPOCH_GAP
