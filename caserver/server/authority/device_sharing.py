@@ -23,6 +23,7 @@ from caserver.server.providers.ports import SharedDevice
 from caserver.server.state.log import Log
 
 _PAUSE = 0.1  # seconds between two questions while another server logs in
+_LEADER_WAIT = 2.0  # seconds for which the leader waits with a PIN that has worked; leaves may be waiting
 _STAGGER = 3.0  # seconds between the first logins of servers that cannot ask each other
 
 
@@ -59,7 +60,7 @@ class DeviceSharing:
     async def login_turn(self, wait: float, *, is_new_pin: bool) -> AsyncIterator[Mapping[str, bytes]]:
         """Wait until no other server logs in, and yield their refusals. Prevents that each server spends a try on a PIN."""
         try:
-            yield await self._await_turn(self._clock.monotonic() + wait, is_new_pin=is_new_pin)
+            yield await self._await_turn(wait, is_new_pin=is_new_pin)
         finally:
             self._logs_in = False
 
@@ -75,15 +76,16 @@ class DeviceSharing:
     def _can_ask(self) -> bool:
         return self._log.state.level >= ReadDeviceUse.operation.level
 
-    async def _await_turn(self, until: float, *, is_new_pin: bool) -> dict[str, bytes]:
+    async def _await_turn(self, wait: float, *, is_new_pin: bool) -> dict[str, bytes]:
         if not self._can_ask:
             await self._stagger()
             return {}
-        self._logs_in = True
+        self._logs_in, began = True, self._clock.monotonic()
         while True:
             uses = await self._uses(is_thorough=is_new_pin)
             others = [name for name, each in uses.items() if each.logs_in]
-            if (self._logs_in and not others) or self._clock.monotonic() >= until:
+            limit = min(wait, _LEADER_WAIT) if self._log.leadership.is_leader and not is_new_pin else wait
+            if (self._logs_in and not others) or self._clock.monotonic() >= began + limit:
                 self._logs_in = True
                 return {name: each.refusal for name, each in uses.items() if each.refusal}
             self._logs_in = all(self._log.leadership.node < name for name in others)

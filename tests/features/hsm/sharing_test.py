@@ -18,7 +18,7 @@ from tests.testkit.doubles.fakes import ManualClock
 NAMES = ("n1", "n2", "n3")
 
 
-async def logins(*, level=4, delays=(0, 0, 0), down=(), takes=None):
+async def logins(*, level=4, delays=(0, 0, 0), down=(), takes=None, is_new_pin=True):
     """Let each server log in once; return name, start and the servers whose refusals it knew."""
     clock, servers, refusals, begun = ManualClock(), {}, {}, []
 
@@ -34,14 +34,14 @@ async def logins(*, level=4, delays=(0, 0, 0), down=(), takes=None):
         async def refusal():
             return refusals.get(name, b"")
 
-        peers = {other: False for other in NAMES if other != name}  # all have just started
+        peers = {other: not is_new_pin for other in NAMES if other != name}  # after a start, none is connected
         log = SimpleNamespace(
             state=SimpleNamespace(level=level), leadership=Leadership(name, "n2", 1, name == "n2", peers=peers)
         )
         device = SimpleNamespace(refusal=refusal, key_made_ago=math.inf)
         servers[name] = DeviceSharing(log, device, ask=ask, clock=clock)
         await clock.sleep(delay)
-        async with servers[name].login_turn(5, is_new_pin=True) as known:
+        async with servers[name].login_turn(5, is_new_pin=is_new_pin) as known:
             begun.append((name, clock.monotonic() - start, sorted(known)))
             await clock.sleep((takes or {}).get(name, 0.3))
             refusals[name] = b"wrong"
@@ -65,6 +65,16 @@ async def test_a_server_that_is_down_or_hangs_in_its_login_blocks_no_other_for_l
     (_, (name, at, _)) = await logins(down=["n3"], takes={"n1": 15})
 
     assert (name, round(at)) == ("n2", 5)
+
+
+async def test_only_the_leader_with_a_pin_that_has_worked_does_not_wait_for_a_slow_login():
+    begun = await logins(delays=(0, 0.1, 0.1), takes={"n1": 4}, is_new_pin=False)
+
+    assert [(name, round(at), known) for name, at, known in begun] == [
+        ("n1", 0, []),
+        ("n2", 2, []),
+        ("n3", 4, ["n1", "n2"]),
+    ]
 
 
 async def test_below_level_4_the_leader_logs_in_first_and_the_others_follow_by_name():

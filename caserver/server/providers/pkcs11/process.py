@@ -33,7 +33,6 @@ from caserver.server.providers.ports import Sharers
 IDLE = 20.0  # seconds without a signature after which a child ends
 _LEAVE = 2.0  # seconds in which a child may close its session
 _SECRET_VARIABLES = ("CASERVER_", "CONSUL_", "VAULT_", "BAO_")  # the module gets all others, because vendors use some
-_TURN_WAIT = 2.0  # seconds for which a PIN that has worked waits for the logins of other servers; leaves may be waiting
 _decode = msgspec.json.Decoder(Result).decode
 
 _Ask = Callable[[Login], Awaitable[Result]]
@@ -108,8 +107,7 @@ class ModuleProcesses:
     async def _log_in(self, ask: _Ask) -> None:
         async with self._one_login:
             pin = await self._workers.run(self._pin.read)
-            is_new = self._pin.is_new(pin)
-            wait = 2 * self._login_timeout if is_new else _TURN_WAIT
+            wait, is_new = 2 * self._login_timeout, self._pin.is_new(pin)
             async with (
                 self.sharers.login_turn(wait, is_new_pin=is_new) if self.sharers else nullcontext({}) as refusals
             ):
