@@ -56,6 +56,9 @@ async def test_a_trial_leaves_nothing_and_removes_what_an_earlier_one_has_left(h
     async with device.trial(CLUSTER_ID, "ec", 256) as left:
         pass
     assert [f"the key {each} of this dry run is still" in left.warnings[0] for each in hsm.labels()] == [True]
+    async with device.trial(CLUSTER_ID, "ec", 256) as again:  # a rotation would work, too
+        pass
+    assert (len(again.warnings), len(hsm.labels())) == (1, 1)
     access.fault("no-destroy", is_on=False)
 
     async with device.trial(CLUSTER_ID, "ec", 384) as key:

@@ -73,7 +73,11 @@ class Device:
         Its label is always the same, so the next trial removes the key of a server that was killed.
         """
         label, warnings = f"caserver-{cluster_id[:8]}-dry-run", list[str]()
-        await self._run([Destroy(label)])
+        try:
+            await self._run([Destroy(label)])
+        except ProviderUnavailable:
+            if not await self.find(label, ()):  # otherwise the token destroys no keys, which stops no rotation
+                raise
         try:
             (result,) = await self._run([Create(label, key_type, bits)])
             warnings += _export_warnings(result.keys[0])
