@@ -24,7 +24,6 @@ from caserver.errors import (
     CaserverError,
     ConnectDisabled,
     Corrupt,
-    DeviceBusy,
     InvalidConfig,
     NotInitialized,
     ProviderRefused,
@@ -473,10 +472,8 @@ class Authority:
                 raise
             raise NotInitialized(f"{exc.detail}: {self._start_error}") from exc
         except Unavailable as exc:
-            if (
-                type(exc) is Unavailable and self._reach.key_made_ago < DROP_AFTER
-            ):  # dropped while it waited for the key
-                raise DeviceBusy(exc.detail) from exc
+            if type(exc) is Unavailable and self._reach.key_made_ago < DROP_AFTER:
+                raise self._reach.busy(exc.detail) from exc  # it was dropped while it waited for the key
             raise
 
     async def _change(self, write: Write, request: AnyChange) -> Plan:

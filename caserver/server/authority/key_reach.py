@@ -24,6 +24,7 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.held_keys import key_of
+from caserver.server.state.views.levels import common_level
 from caserver.server.state.views.lineage import lineage
 
 CHECK_EVERY = 5.0  # seconds
@@ -118,7 +119,12 @@ class KeyReach:
         try:
             await within(self._clock, _BUSY_WAIT, shielded(self._probe))
         except TimeoutError:
-            raise DeviceBusy("the device is making a key; try again") from None
+            raise self.busy("the device is making a key; try again") from None
+
+    def busy(self, detail: str) -> NotLeader:
+        """Return the error for a leaf that must wait for a new key. Release 0.3.0 would not ask again after DeviceBusy."""
+        is_known = common_level(self._log.leadership) >= ReadDeviceUse.operation.level
+        return DeviceBusy(detail) if is_known else NotLeader(detail)
 
     async def try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[str, ...]:
         """Make a key, test it on all servers, and destroy it. Return the warnings that a rotation would have.

@@ -11,7 +11,9 @@ from caserver.common.environment import InlineWorkers
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
+from caserver.server.authority.key_reach import KeyReach
 from caserver.server.daemon.assembly import Server
+from caserver.server.internode.releases import Release
 from caserver.server.node import frames
 from caserver.server.operations.ca import ChangeConfiguration, DistrustRoot, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
 from caserver.server.providers.builtin.factory import BuiltinFactory
@@ -112,6 +114,21 @@ async def test_a_follower_reports_its_device_until_it_is_back(three):
     three.unplug()
     await three.clock.advance(5)
     assert ("KeyUnreachable" in three["n2"].codes, three.leader) == (False, "n1")
+
+
+@pytest.mark.parametrize(("level", "kind"), [(3, "NotLeader"), (4, "DeviceBusy")])
+async def test_a_busy_device_is_reported_by_an_error_that_every_server_retries(three, level, kind):
+    await three.start("pkcs11")
+    log, device = three["n1"].log, SimpleNamespace(check=lambda *_: asyncio.Event().wait())
+    log.releases["n2"] = Release("0.3.0", level)
+    providers = {"pkcs11": SimpleNamespace(shared=None, device=device)}
+    reach = KeyReach(log, providers=providers, ask=None, transfer=None, may_lead=None, clock=three.clock)
+
+    waiting = asyncio.ensure_future(reach.require_free_device())
+    await three.clock.advance(2)
+    await reach.close()
+
+    assert waiting.exception().kind == kind
 
 
 async def test_an_idle_leader_hands_over_to_a_server_that_can_sign(three):
