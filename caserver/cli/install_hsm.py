@@ -76,12 +76,12 @@ def _plan_token(machine: Machine, directory: str, label: str) -> None:
         if token.is_symlink() or not _has_label(token, label):
             continue
         owners = {each.lstat().st_uid for each in (token, *token.glob("*"))}
-        if root in owners:
-            machine.command("chown", "-R", "caserver", str(token))
-        elif {machine.execute(["id", "-u", "caserver"])[1]} != set(map(str, owners)):
+        if set(map(str, owners - {root})) - {machine.execute(["id", "-u", "caserver"])[1]}:
             complain(
                 f"Warning: the token in {token} belongs to another user; the user caserver must be able to write it"
             )
+        elif root in owners:
+            machine.command("chown", "-R", "caserver", str(token))
 
 
 def _has_label(token: Path, label: str) -> bool:

@@ -1,13 +1,16 @@
 """What ``install`` adds to existing files and to the unit, and which files ``install`` and ``uninstall`` keep."""
 
 import asyncio
+import os
 import re
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 import caserver.server
 from caserver.cli import main
+from caserver.cli.flags import CommandFailed
 from caserver.cli.install_wait import _reasons, wait_for_cluster
 from caserver.client import ClientSettings
 from caserver.common.settings.document import read
@@ -46,6 +49,22 @@ def test_the_unit_opens_for_a_module_and_closes_without_it(server, module, expec
 
     with_module(server, "")
     assert HSM not in left(server)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files for other users")
+@pytest.mark.parametrize("owner", [0, 4711])
+def test_a_token_of_another_user_stays_theirs_although_root_has_added_a_key(server, capsys, owner):
+    token = "var/lib/softhsm/tokens/1"
+    server.write(f"{token}/token.object", "\0" * 7 + " " + "mesh".ljust(32))
+    server.write(f"{token}/key.object", "key")
+    os.chown(server.root / token, owner, -1)
+    server.write("etc/caserver/conf.d/hsm.hcl", 'connect { pkcs11 { module = "/libsofthsm2.so", token = "mesh" } }')
+    server.failing = "-R"
+
+    with pytest.raises(CommandFailed, match="it broke") if owner == 0 else nullcontext():
+        server.server(server.root / "etc/caserver")
+
+    assert ("belongs to another user" in capsys.readouterr().err) == bool(owner)
 
 
 def test_an_edited_file_for_the_module_stays(server):
