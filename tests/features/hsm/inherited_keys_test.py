@@ -1,7 +1,9 @@
 """A cluster destroys no key that a copy, the original or the newest backup needs."""
 
 import contextlib
+from asyncio import sleep
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from msgspec import UNSET
@@ -9,6 +11,8 @@ from msgspec.structs import replace
 
 from caserver.client.ca_health import check_cleanups
 from caserver.server.acl.permissions import Caller
+from caserver.server.authority.exclusive_tasks import ExclusiveTasks
+from caserver.server.authority.upkeep.cleanups import Cleanups
 from caserver.server.authority.upkeep.needed_keys import why_needed
 from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.supervision import Supervisor
@@ -25,11 +29,13 @@ from caserver.server.operations.ca import (
     WithdrawRoot,
 )
 from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups
+from caserver.server.providers.pkcs11.device import Device
 from caserver.server.state.machine.apply import apply
+from caserver.server.state.machine.inheritance import is_inherited
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.commands import RaiseLevel
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, PendingCleanup
 from tests.features.backups.schedule_test import files, newest, started
 from tests.features.hsm.provider_test import Lab, server
 from tests.testkit.builders.formats import parse_initial
@@ -102,6 +108,11 @@ async def test_a_copy_does_not_finish_a_cleanup_of_the_original():
         await original.node.change(DistrustRoot(root_id=""))
         async with cluster(token, begun_from(original.node.state), seed=2) as copy:
             assert stolen in await copy.keys_after()
+            # An attempt may have been decided on just before a restore.
+            log, keys = copy.node.log, SimpleNamespace(device=lambda _: Device(copy.module))
+            tasks, clock = ExclusiveTasks(log, copy.node.clock), copy.node.clock
+            late = Cleanups(log, tasks=tasks, keys=keys, backups_of=lambda _: sleep(0, BackupsRead(())), clock=clock)
+            assert not await late.attempt(next(each for each in log.state.cleanups if each.destroys))
         assert stolen not in await original.keys_after()
 
 
@@ -167,6 +178,19 @@ async def test_a_cluster_that_a_former_release_has_restored_keeps_its_keys_also_
 
                 kept = await copy.keys_after()
                 assert (original.label in kept, own in kept) == (True, state is former)
+
+
+async def test_the_latest_intermediate_is_inherited_after_an_upgrade_and_after_a_backup_from_the_future():
+    async with cluster(MemoryToken()) as lab:
+        early = lab.node.state
+        await lab.node.change(RotateRoot())
+        state = lab.node.state
+    upgraded, _ = apply(replace(state, raised_to=3, restored_index=1), RaiseLevel(0, HIGHEST_LEVEL))
+    cleanup = PendingCleanup(state.configuration.stored, state.active_root.id, 0, state.active_root.epoch)
+
+    found = [is_inherited(each, cleanup) for each in (state, upgraded, restored_state(early, state, 0))]
+
+    assert found == [False, True, True]
 
 
 async def test_two_copies_and_the_original_keep_their_intermediates_in_one_vault():
@@ -238,6 +262,19 @@ async def test_a_key_stays_until_a_backup_names_its_successor(tmp_path, level):
 
         saved = verify(newest(directory).read_bytes(), SnapshotKeys(KEYRING)).state
         assert set(token.made) == {saved.active_root.key_name.label}
+
+
+async def test_the_key_of_a_discarded_csr_stays_while_the_newest_backup_has_it(tmp_path):
+    async with backed_up(directory := tmp_path / "backups", FakeLog()) as (execute, clock, token):
+        await execute(MakeCSR())
+        await clock.advance(1)
+        directory.rename(tmp_path / "away")
+        directory.touch()
+
+        await execute(MakeCSR(discard=True))
+        await clock.advance(80)
+
+        assert len(token.made) == 2
 
 
 @pytest.mark.parametrize(

@@ -12,10 +12,19 @@ from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.key_reach import KeyReach
+from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.assembly import Server
 from caserver.server.internode.releases import Release
 from caserver.server.node import frames
-from caserver.server.operations.ca import ChangeConfiguration, DistrustRoot, IssuedLeaf, MakeCSR, RotateRoot, SignLeaves
+from caserver.server.operations.ca import (
+    ChangeConfiguration,
+    DistrustRoot,
+    IssuedLeaf,
+    MakeCSR,
+    ReadCleanups,
+    RotateRoot,
+    SignLeaves,
+)
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.jobs import Create
 from caserver.server.state.stored.commands import IssueLeaves
@@ -129,6 +138,29 @@ async def test_a_busy_device_is_reported_by_an_error_that_every_server_retries(t
     await reach.close()
 
     assert waiting.exception().kind == kind
+
+
+async def test_a_key_waits_for_the_first_backup_of_a_follower(three, tmp_path):
+    await three.start("pkcs11")
+    three["n2"].server.backup_schedule.configure(SnapshotSettings(tmp_path))  # it never runs
+
+    await three.ask(DistrustRoot(root_id=""))
+    await three.clock.advance(80)
+
+    (held,) = (await three.ask(ReadCleanups())).cleanups
+    assert (held.reason.startswith("n2 must first write"), len(three.token.made)) == (True, 2)
+
+
+async def test_if_new_keys_do_not_replicate_the_plan_of_a_rotation_fails_and_that_of_distrust_warns(three):
+    await three.start("pkcs11")
+    for name in ("n2", "n3"):
+        three[name].module.token = MemoryToken()
+        three[name].module.token.made |= three.token.made
+
+    rotation, distrust = [await three.ask(each(dry_run=True)) for each in (RotateRoot, DistrustRoot)]
+
+    assert ("most servers could not sign:" in rotation.faults, distrust.faults) == (True, ())
+    assert any("n2 cannot sign" in each for each in distrust.warnings)
 
 
 async def test_an_idle_leader_hands_over_to_a_server_that_can_sign(three):

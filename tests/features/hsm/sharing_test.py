@@ -10,10 +10,11 @@ import pytest
 from caserver.errors import NotLeader, ProviderUnavailable
 from caserver.server.authority.device_sharing import DeviceSharing
 from caserver.server.config.device_settings import DeviceSettings
-from caserver.server.providers.pkcs11.jobs import Sign
+from caserver.server.providers.pkcs11.jobs import Refuser, Result, Sign
+from caserver.server.providers.pkcs11.pin import Pin
 from caserver.server.providers.pkcs11.timeouts import Timeouts
 from caserver.server.raft.ports import Leadership
-from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 NAMES = ("n1", "n2", "n3")
 
@@ -75,6 +76,16 @@ async def test_only_the_leader_with_a_pin_that_has_worked_does_not_wait_for_a_sl
         ("n2", 2, []),
         ("n3", 4, ["n1", "n2"]),
     ]
+
+
+def test_the_refusal_of_another_server_bars_only_that_pin():
+    first, second = (Pin(DeviceSettings(Path(), "mesh", Path()), None, SeededEntropy(1)) for _ in range(2))
+    with pytest.raises(ProviderUnavailable):
+        first.note(first.login("old", {}), Result(problem="wrong PIN", refuser=Refuser()))
+
+    found = [second.login(pin, {"n1": first.refusal()}).refusers for pin in ("old", "new")]
+
+    assert found == [(Refuser(server="n1"),), ()]
 
 
 async def test_below_level_4_the_leader_logs_in_first_and_the_others_follow_by_name():
