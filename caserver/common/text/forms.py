@@ -1,7 +1,7 @@
 """The one reader of certificates and bundles, in the forms in which people and programs hand them over.
 
-It knows PEM, DER, PKCS#7, base64 of all these, SPIFFE bundles, and what ``spire-server bundle`` prints. It finds the certificates,
-and leaves their checks to ``pki``. A refusal says what the input appears to be, and never quotes it.
+It knows PEM, DER, PKCS#7, base64 of all these, any of them joined by ``cat``, SPIFFE bundles, and what ``spire-server bundle``
+prints. It finds the certificates, and ``pki`` checks them. A refusal says what the input appears to be, and never quotes it.
 """
 
 from __future__ import annotations
@@ -66,6 +66,17 @@ _TITLE = re.compile(r"^[ \t]*+\*{3,}+\s*+\* (\S++)\s*+\*{3,}+[ \t]*+$", re.MULTI
 _OBJECT = re.compile(r'^[ \t\ufeff]*+(?=\{\s*+["}])', re.MULTILINE)
 _ESCAPE = re.compile(r"\x1b\[[0-9;?]*+[A-Za-z]")  # of a terminal, as with `kubectl exec -t`
 _BASE64 = re.compile(r"[A-Za-z0-9+/]++={0,2}")
+_BASE64_LINE = re.compile(r"[A-Za-z0-9+/]{60,}+")
+_PEM_LINE = re.compile(rf"{_BASE64_LINE.pattern}|^\ufeff?-----BEGIN ", re.MULTILINE)
+_BARE = re.compile(  # lines of base64 that begin like DER, PEM or JSON
+    r"^[ \t\ufeff]*+(?=M[I-J]|LS0t|e[wy])(?:[ \t]*+[A-Za-z0-9+/]{60,}+[ \t]*+\n)*(?:[ \t]*+[A-Za-z0-9+/]*+={0,2}[ \t]*+$)?",
+    re.MULTILINE,
+)
+_WIDE = re.compile(rb"(?:[!-~]\0{1,3}){10}")  # ASCII in UTF-16 or UTF-32
+_INNER_DER = re.compile(  # a certificate or PKCS#7 after text. UTF-8 never has these bytes
+    rb"\x30(?:\x80|\x81.|\x82..|\x83...)(?:\x30(?:\x81.|\x82..)(?:\xa0\x03\x02\x01|\x02)|\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02)",
+    re.DOTALL,
+)
 _SEQUENCE, _REJECTED = 0x30, 0xA0  # tags of the two lists of purposes in a TRUSTED CERTIFICATE
 _FOR_TLS = tuple(map(bytes.fromhex, ("06082b06010505070301", "06082b06010505070302", "0604551d2500")))
 
@@ -90,7 +101,11 @@ def decode(raw: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32, without the byte order mark and with line feeds. Invalid bytes become U+FFFD."""
     unmarked = "utf-16-be" if raw[:1] == b"\0" else "utf-16-le" if raw[1:2] == b"\0" else "utf-8"
     encoding = next((name for marks, name in _MARKS if raw.startswith(marks)), unmarked)
-    return raw.decode(encoding, "replace").lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+    text = raw.decode(encoding, "replace")
+    if b"\0" in raw and _WIDE.search(raw):  # files of several encodings may be joined; PEM is ASCII in each of them
+        narrow = re.sub(rb"\xff\xfe|\xfe\xff", b"\n", raw).replace(b"\0", b"").decode("utf-8", "replace")
+        text = max(text, narrow, key=lambda each: len(_PEM_LINE.findall(each)))
+    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def text_of(raw: bytes) -> str:
@@ -99,7 +114,7 @@ def text_of(raw: bytes) -> str:
 
 
 def binary_as_pem(raw: bytes) -> str | None:
-    """Return DER as PEM, and None for text; WrongForm for an archive or a keystore."""
+    """Return DER as PEM, with any text between its parts, and None for mere text; WrongForm for an archive or a keystore."""
     label = _label(raw)
     for kind, remedy in [_PKCS12] if label == "PKCS12" else (each for at, each in _CONTAINERS if raw.startswith(at)):
         raise WrongForm(f"it is {kind}", remedy)
@@ -107,15 +122,28 @@ def binary_as_pem(raw: bytes) -> str | None:
         command = "openssl x509 -inform DER -in FILE (pkey for a key, req for a CSR)"
         remedy = f"convert it with: {command}. If that fails, it is damaged"
         raise WrongForm("it is binary, such as DER or PKCS#12, not PEM", remedy)
-    if label is None:
+    if label is None and not (_INNER_DER.search(raw) and _leading_text(raw)):
         return None
     found = ""
     for _ in range(_JOINED_MAX):  # Go joins certificates in DER
-        _, _, rest = _first(raw)
-        found += _block(_label(raw) or "CERTIFICATE", raw[: len(raw) - len(rest)])
+        if leading := _leading_text(raw):
+            text, rest = leading
+        else:
+            _, _, rest = _first(raw)
+            text = _block(_label(raw) or "CERTIFICATE", raw[: len(raw) - len(rest)])
+        found += text
         if not (raw := rest).strip():  # a shell may add a line end
             return found
     raise WrongForm(f"it has more than {_JOINED_MAX} parts in DER")
+
+
+def _leading_text(raw: bytes) -> tuple[str, bytes] | None:
+    """Return the text before the next DER, and the rest; None for DER, also if it is damaged."""
+    if _label(raw) or raw.startswith((b"\x30\x81", b"\x30\x82")):
+        return None
+    end = found.start() if (found := _INNER_DER.search(raw)) else len(raw)
+    text = decode(raw[:end])
+    return (f"{text}\n", raw[end:]) if end and "\0" not in text and (found or _BASE64_LINE.search(text)) else None
 
 
 def _label(der: bytes) -> str | None:
@@ -137,7 +165,20 @@ def _block(label: str, der: bytes) -> str:
 
 
 def unwrapped(text: str) -> str:
-    """Return what bare base64 stands for, as in a secret of Kubernetes or a block without its marks; other text as it is."""
+    """Replace bare base64 by what it stands for, as in a secret of Kubernetes or a block without its marks."""
+    whole = _decoded(text)
+    return pem.outside_blocks(whole, lambda part: _BARE.sub(_decoded_lines, part))
+
+
+def _decoded_lines(found: re.Match[str]) -> str:
+    """Beside other text, base64 that stands for nothing useful is a comment."""
+    with suppress(WrongForm):
+        if _BASE64_LINE.search(found[0]) and (inner := _decoded(found[0])) != found[0]:
+            return f"\n{inner}\n"
+    return found[0]
+
+
+def _decoded(text: str) -> str:
     joined = "".join(text.split()).strip("\"'\ufeff")
     if not joined or _BASE64.sub("", joined):
         return text

@@ -7,7 +7,7 @@ certificates share a file. Errors are ValueErrors that never quote the text.
 from __future__ import annotations
 
 import re
-from collections.abc import Container
+from collections.abc import Callable, Container
 
 from msgspec import Struct
 
@@ -26,6 +26,8 @@ _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
 _DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
 _TABLE_KEY = re.compile(r"^[ \t]*+(?:certificate|issuing_ca|ca_chain)[ \t]++\[?(?=-----BEGIN )", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
+_SIDE = re.compile(r"((?:BEGIN|END)[ \xa0][A-Z0-9 \xa0#.]{1,40}+-{0,5})")  # also a mark with damaged dashes
+_WITHOUT_DASHES = re.compile(r"(?<!-----)BEGIN CERTIFICATE[^\w\s]*+\s++MI")  # as a word processor leaves it
 _CUT_MARK = re.compile(r"-----B[A-Z ]*-{0,4}")
 _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
@@ -58,6 +60,17 @@ def blocks(text: str) -> list[Block]:
         if parts[at] == "BEGIN"
     )
     return list(dict.fromkeys(found))
+
+
+def outside_blocks(text: str, change: Callable[[str], str]) -> str:
+    """Apply ``change`` to the text between blocks. A block that is disabled, or lacks one of its marks, stays as it is."""
+    parts = _SIDE.split(text)
+    for at in range(0, len(parts), 2):
+        if not any("BEGIN" in each for each in parts[max(at - 1, 0) : at]) and not any(
+            "END" in each for each in parts[at + 1 : at + 2]
+        ):
+            parts[at] = change(parts[at])
+    return "".join(parts)
 
 
 def meaning(text: str) -> str:
@@ -106,7 +119,8 @@ def _ignored(text: str) -> str | None:
         return f"a certificate is ignored because text stands before its BEGIN, in line {first_few(found)}"
     text = _COMMENT.sub("", text)
     sides = "".join(side[0] for side, label in _MARK.findall(text) if label in _CHAIN_LABELS)
-    if "E" in sides.replace("BE", "") or _CUT_MARK.fullmatch(text.rstrip().rpartition("\n")[2]):
+    is_damaged = "E" in sides.replace("BE", "") or _WITHOUT_DASHES.search(text)
+    if is_damaged or _CUT_MARK.fullmatch(text.rstrip().rpartition("\n")[2]):
         return "a certificate is ignored because its BEGIN line is damaged or missing"
     return None
 
