@@ -9,9 +9,9 @@ from caserver.cli import main
 from caserver.cli.api import API
 from caserver.cli.ca.issuer_check import check_issuer
 from caserver.cli.flags import Parsed
-from caserver.server.authority.jwts.issuer_url import lost_server
+from caserver.server.authority.jwts.issuer_url import lost_server, wrong_port
 from tests.contract.acl_world import get, guarded, put
-from tests.contract.partners import Side
+from tests.contract.partners import Side, internet
 from tests.contract.revoking import read
 from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
 
@@ -100,3 +100,33 @@ def test_doctor_warns_of_a_lost_server_and_needs_no_issuer():
 
         assert check_issuer(api) == []
     assert ("names no server" in check.result, "jwt-issuer enable" in check.remedy, check.is_warning) == (True,) * 3
+
+
+@pytest.mark.parametrize(
+    ("url", "works"),
+    [
+        ("http://10.0.0.1:8501", "https://10.0.0.1:8501"),
+        ("https://10.0.0.1:8500", "https://10.0.0.1:8501"),
+        ("https://10.0.0.1", "https://10.0.0.1:8501"),
+        ("https://[2001:db8::1]/", "https://[2001:db8::1]:8501"),
+        ("http://balancer:8501", "https://balancer:8501"),
+        ("https://CA1:8501", ""),
+        ("http://ca1:8500", ""),
+        ("https://balancer", ""),
+        ("https://ca1/proxied", ""),
+        ("https://proxy:8500", ""),
+    ],
+)
+def test_a_port_of_a_server_that_does_not_speak_the_scheme_is_named(url, works):
+    found = wrong_port(url, servers=["ca1", "10.0.0.1", "2001:db8::1"], aliases=["balancer"], http=8500, https=8501)
+
+    assert found.rpartition("-url=")[2].rstrip("`") == works
+
+
+async def test_enable_warns_of_a_port_at_which_the_server_has_no_https():
+    async with internet() as net:
+        us = await net.cluster("us")
+
+        warnings = (await us.do("jwt-issuer", {"URL": "http://127.0.0.1:8501"}))["Warnings"]
+
+        assert [each.rpartition("-url=")[2] for each in warnings] == ["https://127.0.0.1:8501`"]

@@ -14,7 +14,7 @@ from caserver.server.api.documents.ca import UNMARSHAL, decode
 from caserver.server.api.documents.jwts import JWT, Discovery, Issuer, IssuerChange, JWTRequest, KeySet
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.connect_ca import check_ca
-from caserver.server.authority.jwts.issuer_url import cloud_warnings, lost_server
+from caserver.server.authority.jwts.issuer_url import cloud_warnings, lost_server, wrong_port
 from caserver.server.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.model import CAState
@@ -73,7 +73,8 @@ async def _changed(node: NodeView, call: Call, request: ChangeIssuer | RotateJWT
     await reached(node, answer.index)
     state, warnings = node.log.state, answer.warnings
     if isinstance(request, ChangeIssuer) and (request.url or request.algorithm) and state.jwt and state.jwt.settings:
-        warnings += tuple(cloud_warnings(state, node.settings().datacenter, state.jwt.settings))
+        wrong = _wrong_port(node, state.jwt.settings.url)  # only now: with a proxy there, it would never end
+        warnings += (wrong,) if wrong else tuple(cloud_warnings(state, node.settings().datacenter, state.jwt.settings))
     return _issuer_reply(node, call, state, warnings)
 
 
@@ -82,6 +83,14 @@ def _issuer_reply(node: NodeView, call: Call, state: CAState, warnings: tuple[st
     if issuer.settings and (lost := _lost_server(node, issuer.settings.url)):
         warnings += (lost,)
     return json_reply(node, call, Issuer.of(issuer, epoch_seconds(node.clock), warnings))
+
+
+def _wrong_port(node: NodeView, url: str) -> str:
+    config, leadership = node.settings(), node.log.leadership
+    aliases = config.tls.names if config.tls else ()
+    own = (each for each in config.https_names() if each not in aliases)
+    servers = (*own, *leadership.servers, *(each.host for each in leadership.addresses.values()))
+    return wrong_port(url, servers=servers, aliases=aliases, http=config.ports.http, https=config.ports.https)
 
 
 def _lost_server(node: NodeView, url: str) -> str:

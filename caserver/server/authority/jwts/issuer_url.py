@@ -39,6 +39,29 @@ def cloud_warnings(state: CAState, datacenter: str, settings: JWTSettings) -> It
         yield google(longest)
 
 
+def wrong_port(
+    url: str, *, servers: Collection[str], aliases: Collection[str], http: int | None, https: int | None
+) -> str:
+    """Return a warning if the URL names a server, with a port at which it does not speak that scheme; otherwise an empty text.
+
+    ``aliases`` are further names. One may be that of a load balancer with its own ports, so only swapped ports count there.
+    """
+    parts = urlsplit(url)
+    host, port = (parts.hostname or "").removesuffix("."), parts.port or (443 if parts.scheme == "https" else 80)
+    right, other = (https, http) if parts.scheme == "https" else (http, https)
+    names = (*servers, *aliases) if port == other else servers
+    if port == right or parts.path.strip("/") or host not in {each.lower().removesuffix(".") for each in names}:
+        return ""
+    address = f"[{host}]" if ":" in host else host
+    remedy = (
+        f"run `caserver connect ca jwt-issuer enable -url=https://{address}:{https}`" if https else "set ports.https"
+    )
+    return (
+        f"the servers do not answer {parts.scheme.upper()} at port {port}, so verifiers get no keys from {url}; unless a "
+        f"proxy answers there, {remedy}"
+    )
+
+
 def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has_all_names: bool, servers: int) -> str:
     """Return a warning if the URL seems to name a server that the cluster no longer has; otherwise an empty text.
 
