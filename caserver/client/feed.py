@@ -43,6 +43,7 @@ from caserver.client.servers import Servers, is_outage
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy, PrivateKey
 from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import Unreadable
 from caserver.common.text.values import is_spiffe_id
 from caserver.errors import InvalidRequest
 from caserver.pki.csr import make_csr
@@ -204,7 +205,8 @@ class Feed:
                 last = self._servers.roots() if last is None else self._servers.roots_after(last, self._learn)
                 newest = self._learn(last)
             except ClientError as exc:
-                self._note({_BUNDLE: str(exc)})
+                is_of_file = isinstance(exc.__cause__, Unreadable)  # only the operator can end this problem
+                self._note({_BUNDLE: f"{exc}; {exc.remedy}" if is_of_file else str(exc)})
                 self._pause(backoff.next())
                 last, index = None, 0
             else:
