@@ -1,8 +1,9 @@
-"""The command for the time after a theft: replace the own token, and end all other management tokens."""
+"""The commands for the time after a theft: replace the own token, and end other management tokens and those of logins."""
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -12,7 +13,7 @@ from typing import Any
 from caserver.cli.acl import ACL
 from caserver.cli.api import api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.management import ANONYMOUS, is_management, managing_policies, read_access, rights_of
+from caserver.cli.management import ANONYMOUS, HOST_METHOD, is_management, managing_policies, read_access, rights_of
 from caserver.cli.out_files import warn_of_file
 from caserver.cli.output import complain, say
 from caserver.client.client import variable
@@ -111,7 +112,38 @@ def _name_others(acl: ACL, own: str) -> None:
             complain(f"Warning: other management tokens stay valid: {first_few(others)}; -delete-others ends them")
 
 
+def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """A token keeps the services of its login, so it would outlive a binding rule or a key that a thief has added."""
+    acl = ACL(replace(parsed, given={**parsed.given, "stale": False}), environ)
+    own, deleted = _accessor(acl), Counter[str]()
+    logins = [each for each in acl.call("Failed to retrieve the token list", "GET", "tokens") if each.get("AuthMethod")]
+    for each in sorted(logins, key=lambda token: token["AuthMethod"] == HOST_METHOD):  # hosts may be thousands
+        if (name := each["AccessorID"]) != own:  # a token cannot delete itself
+            acl.call(
+                f"Tokens of logins are left, so repeat the command. Error deleting {name}", "DELETE", "token", name
+            )
+            deleted[each["AuthMethod"]] += 1
+    counts = (
+        f"{count} of hosts" if method == HOST_METHOD else f"{count} of the auth method {printable(method)}"
+        for method, count in deleted.items()
+    )
+    say(f"Deleted tokens of logins: {', '.join(counts) or 'none'}.")
+    if deleted.keys() - {HOST_METHOD}:
+        say(
+            "Workload agents, signers and the Python client log in by themselves. Users of `caserver login` must repeat it."
+        )
+
+
 COMMANDS = (
+    Command(
+        words="acl token delete-logins",
+        description="Delete the tokens of all logins, by auth methods and by hosts, as after a theft. Such a token keeps its "
+        "services when you delete the binding rule, so correct rules and auth methods first. Workload agents, signers and the "
+        "Python client log in again by themselves; users of `caserver login` must repeat it. It needs acl:write.",
+        example="caserver acl token delete-logins",
+        flags=api_flags(),
+        run=_delete_logins,
+    ),
     Command(
         words="acl token replace",
         description="Replace the token in your token file by a new one with the same permissions, and delete the old one. It "

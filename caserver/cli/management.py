@@ -11,6 +11,7 @@ from caserver.errors import InvalidRequest
 
 BUILTIN_POLICY = "00000000-0000-0000-0000-000000000001"  # global-management
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
+HOST_METHOD = "(host)"  # the auth method in the tokens of hosts
 _POLICIES = "Failed to retrieve the policy list"
 _ATTEMPTS = 5
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import re
+import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass, field, replace
@@ -18,12 +19,13 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.management import read_access
 from caserver.cli.output import complain, format_flag, server_now, show
-from caserver.cli.review_rows import MANAGEMENT, Row
+from caserver.cli.review_rows import LOGINS, MANAGEMENT, Row
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
 
 _CA = "/v1/connect/ca"
 _DESCRIPTION_MAX = 30  # characters
+_WIDTH = 132  # columns
 # Title, the command that ends or corrects an object, and kinds of rows; the most dangerous first.
 _SECTIONS = (
     ("Management tokens", "acl token replace -delete-others", (MANAGEMENT,)),
@@ -35,11 +37,18 @@ _SECTIONS = (
     ("Binding rules", "acl binding-rule delete -id=ID", ("binding-rule",)),
     ("Policies", "acl policy delete -id=ID", ("policy",)),
     ("Other tokens", "acl token delete -id=ID", ("token",)),
+    ("Tokens of logins", "acl token delete-logins, after the other corrections", (LOGINS,)),
     ("Join tokens", "acl host delete -id=ID", ("join-token",)),
     ("Hosts", "acl host delete -id=ID", ("host",)),
     ("Grants", "connect ca service delete NAME", ("grant",)),
     ("Denials", "connect ca allow NAME", ("denial",)),
 )
+# The same for objects that are gone, where the command of their section would not undo that.
+_GONE = {
+    "grant": ("Deleted grants", "connect ca service set NAME, with the former flags"),
+    "denial": ("Lifted denials", "connect ca deny NAME"),
+}
+_JOINED = ("server", LOGINS)  # kinds whose rows share a line
 _KINDS = [kind for _, _, kinds in _SECTIONS for kind in kinds]
 
 
@@ -64,7 +73,8 @@ class _Record:
     def change(self, row: Row) -> tuple[str | None, str | None]:
         """Return what has happened to an object, and when. Only a complete record proves that nothing has."""
         edited = max((self.edits[each] for each in _names(row) if each in self.edits), default=None)
-        if row.created and datetime.fromisoformat(row.created) >= self.since:
+        is_created = f"created/{row.kind}/{row.id.lower()}" in self.edits
+        if is_created or (row.created and datetime.fromisoformat(row.created) >= self.since):
             return "new", edited or row.created
         if edited:
             return "changed", edited
@@ -121,7 +131,7 @@ def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[
         return review_rows.access_rows(*read_access(acl), own=get("/v1/acl/token/self")["AccessorID"])
 
     return {
-        (MANAGEMENT, "token", "policy"): access,
+        (MANAGEMENT, "token", LOGINS, "policy"): access,
         ("server",): lambda: map(review_rows.server_row, get("/v1/operator/raft/configuration")["Servers"]),
         ("mode",): lambda: [review_rows.mode_row(get("/v1/agent/self").get("DebugConfig", {}))],
         ("configuration",): lambda: [review_rows.configuration_row(get(f"{_CA}/configuration"))],
@@ -205,18 +215,47 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _lines(report: Any) -> Iterator[str]:
-    empty, hidden = [], 0
+    for line in (*_section_lines(report), *_closing_lines(report)):
+        # The indentation keeps a text of the thief from looking like a row or a heading.
+        yield from textwrap.wrap(line, _WIDTH, subsequent_indent=" " * 14, break_on_hyphens=False)
+
+
+def _section_lines(report: Any) -> Iterator[str]:
+    empty = []
     for title, remedy, kinds in _SECTIONS:
         found = [each for each in report["Objects"] if each["Kind"] in kinds]
-        shown = [each for each in found if each["Change"] != "unchanged" or each["Kind"] == MANAGEMENT]
+        shown = [*filter(_is_shown, found)]
         is_unread = any(kind in report["Unread"] for kind in kinds)
-        hidden += len(found) - len(shown)
-        if shown or is_unread:
-            yield f"{title}: {'NOT READ' if is_unread else len(found)}  (caserver {remedy})"
-            yield from (line for each in shown for line in _object_lines(each))
+        if is_unread:
+            yield from _section(f"{title}: NOT READ", remedy, shown)
         elif not found:
             empty.append(title.lower())
+        else:
+            gone = [each for each in shown if each["Change"] == "gone" and each["Kind"] in _GONE]
+            if rest := [each for each in shown if each not in gone]:
+                yield from _section(f"{title}: {len(found) - len(gone)}", remedy, rest)
+            if gone:
+                heading, undo = _GONE[gone[0]["Kind"]]
+                yield from _section(f"{heading}: {len(gone)}", undo, gone)
     yield from [f"None: {', '.join(empty)}"] if empty else ()
+
+
+def _is_shown(found: Any) -> bool:
+    return bool(found["Change"] != "unchanged" or found["Kind"] == MANAGEMENT)
+
+
+def _section(heading: str, remedy: str, shown: list[Any]) -> Iterator[str]:
+    yield f"{heading}  (caserver {remedy})"
+    if not shown or shown[0]["Kind"] not in _JOINED:
+        yield from (line for each in shown for line in _object_lines(each))
+        return
+    for change in dict.fromkeys(each["Change"] for each in shown):
+        texts = (f"{each['ID']} {each['Facts'][0]}".strip() for each in shown if each["Change"] == change)
+        yield f"  {f'{change:10}' if change else ''}{'; '.join(texts)}"
+
+
+def _closing_lines(report: Any) -> Iterator[str]:
+    hidden = sum(not _is_shown(each) for each in report["Objects"])
     yield from _health_lines(report["Problems"])
     if report["Since"]:
         yield f"Marks count from {report['Since']}. Unchanged and not shown: {hidden}. Servers have no times."

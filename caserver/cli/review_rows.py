@@ -13,10 +13,18 @@ from hashlib import sha256
 from typing import Any
 
 from caserver.cli.ca.partner_sources import fingerprints, source_lines
-from caserver.cli.management import ANONYMOUS, BUILTIN_POLICY, is_management, managing_policies, permissions, rights_of
+from caserver.cli.management import (
+    ANONYMOUS,
+    BUILTIN_POLICY,
+    HOST_METHOD,
+    is_management,
+    managing_policies,
+    permissions,
+    rights_of,
+)
 
 MANAGEMENT = "management-token"
-_HOST_METHOD = "(host)"
+LOGINS = "logins"
 _HOST_TOKEN_LIFE = timedelta(hours=1)
 _VALUE_MAX = 200  # characters of a setting; a longer one is shown by its hash
 
@@ -42,11 +50,11 @@ def access_rows(tokens: list[Any], policies: list[Any], own: str) -> Iterator[Ro
     for each in sorted(tokens, key=lambda token: -token["CreateIndex"]):
         if not _is_plain_login(each):
             yield _token(each, MANAGEMENT if is_management(each, managing) else "token", own)
-        elif each["AuthMethod"] != _HOST_METHOD:
-            logins.setdefault(f"of the auth method {each['AuthMethod']}: {rights_of(each)}", []).append(each)
+        elif each["AuthMethod"] != HOST_METHOD:
+            logins.setdefault(f"by {each['AuthMethod']}: {rights_of(each)}", []).append(each)
     for facts, group in logins.items():
         edits = (f"auth-method/{group[0]['AuthMethod'].lower()}",)
-        yield Row("token", "", f"{len(group)} from logins {facts}", group, created=group[0]["CreateTime"], edits=edits)
+        yield Row(LOGINS, "", f"{len(group)} {facts}", group, created=group[0]["CreateTime"], edits=edits)
     for each in policies:
         rules = permissions(each)
         facts = f"{each['Name']}: {'unreadable rules' if rules is None else ', '.join(rules) or 'no rules'}"
@@ -60,7 +68,7 @@ def _is_plain_login(token: Any) -> bool:
     if not (ends := token.get("ExpirationTime")):
         return False
     life = datetime.fromisoformat(ends) - datetime.fromisoformat(token["CreateTime"])
-    return token["AuthMethod"] != _HOST_METHOD or life <= _HOST_TOKEN_LIFE
+    return token["AuthMethod"] != HOST_METHOD or life <= _HOST_TOKEN_LIFE
 
 
 def _token(token: Any, kind: str, own: str) -> Row:

@@ -19,6 +19,7 @@ from msgspec import Struct
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities
 from caserver.client.model.clocks import Now
+from caserver.client.servers import is_unknown_token
 from caserver.common.environment import Clock, Workers, wait_at_most
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidRequest, PermissionDenied, Unavailable
@@ -162,11 +163,20 @@ class Tokens:
     async def _signed(self, service: str, audiences: _Audiences) -> Token:
         async with self._services[service].threads, self._threads:
             asked_at, body = self._now(), msgspec.json.encode({"Service": service, "Audiences": audiences})
-            token = _read(await self._workers.run(self._call, body), service, asked_at)
+            token = _read(await self._workers.run(self._ask, body), service, asked_at)
         await wait_at_most(self.clock, _KEY_WITHIN, self._until_valid(token))  # it may arrive before its key
         if not token.is_valid(self._source.identities, self._now()):
             raise ClientError("the key of the new token is not in the JWT bundle of this host")
         return token
+
+    def _ask(self, body: bytes) -> Answer:
+        """Repeat a call whose ACL token was deleted: the agent logs in again, so the service must not be refused."""
+        try:
+            return self._call(body)
+        except UnexpectedResponse as exc:
+            if not is_unknown_token(exc):
+                raise
+        return self._call(body)
 
     async def _until_valid(self, token: Token) -> None:
         while not token.is_valid(known := self._source.identities, self._now()):

@@ -1,6 +1,7 @@
 """``operator review -since`` names every edit, and calls nothing unchanged without a record."""
 
 import json
+import re
 from datetime import timedelta, timezone
 
 import pytest
@@ -11,6 +12,7 @@ from tests.contract.revoking import read
 from tests.features.acl import review_test
 from tests.features.acl.review_test import joined
 from tests.features.hosts.api_test import OTHER_KEY, join, proof
+from tests.features.logins.api_test import set_up, token_of
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.partners import Domain
 
@@ -124,3 +126,28 @@ class TestBeforeTheUpgradeIsFinished:
 
         assert (found.pop(("token", token["AccessorID"])), {*found.values()}) == ("new", {"unknown"})
         assert read(await get(world, "/v1/operator/edits")) == {"CompleteAfter": None, "Edits": {}}
+
+
+async def test_new_objects_are_called_new_and_each_heading_undoes_its_rows(net, world, run):
+    us = net.hosts["us.test"]
+    await us.do("deny?service=old")
+    await us.do("service/pay", {"TTL": "1h"})
+    await net.clock.advance(5 * MINUTE)
+    await set_up(world, jwts.config() | {"BoundAudiences": ["caserver", *(f"audience-{each}" for each in range(12))]})
+    await run("connect ca service set db -dns=bank.example")
+    await run("connect ca service set db -dns=shop.example")
+    await run("connect ca service delete pay")
+    await run("connect ca allow old")
+    await token_of(world)
+
+    found, text = await changes(run), await run("operator review -since=2m")
+
+    assert [change for (kind, _), change in found.items() if kind in ("auth-method", "binding-rule")] == ["new"] * 2
+    assert found["grant", "db"] == "new"
+    for command, row in (
+        ("ca deny NAME", "gone +old"),
+        ("service set NAME", "gone +pay"),
+        ("delete-logins", "new +1 "),
+    ):
+        assert re.search(rf"{command}.*\)\n  {row}", text), text
+    assert ("ca allow" in text, "audience-11" in text, max(map(len, text.splitlines())) <= 132) == (False, True, True)

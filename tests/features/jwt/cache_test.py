@@ -199,3 +199,16 @@ async def test_a_user_that_loses_its_service_during_the_wait_gets_no_token(rig):
     with pytest.raises(PermissionDenied, match="does not have"):
         await answer
     assert rig.requests == 1
+
+
+async def test_a_service_does_not_notice_that_the_agent_has_to_log_in_again(rig):
+    refusals = [UnexpectedResponse(403, "ACL not found")]
+
+    def call(body):
+        if refusals:
+            raise refusals.pop()
+        return Answer(Message(), rig.federation.ca.routes[JWT](body, ""))
+
+    rig.tokens = Tokens(rig.host, call, clock=rig.clock, workers=rig)
+
+    assert await rig.get()

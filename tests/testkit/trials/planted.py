@@ -43,6 +43,7 @@ class Planted:
         self.partner_file = directory / "eu.partner"
         self.partner_file.write_text(self._partner.get(PARTNERS).json()["String"])
         self._put(PARTNERS, {"String": self.partner_file.read_text(), "Services": ["web"]})
+        self._put("/v1/acl/auth-method", {"Name": "honest", "Type": "jwt", "Config": jwts.config()})
         self.since = ""  # the time of the theft
         self._secrets, self._ids = list[str](), list[str]()
 
@@ -54,7 +55,10 @@ class Planted:
     def plant(self) -> None:
         """Plant one of each kind, with descriptions that look harmless."""
         self.since = f"{datetime.now(UTC):%FT%TZ}"
-        self._put(PARTNERS, {"String": self._impostor.get(PARTNERS).json()["String"], "Replace": True})
+        self._put(
+            PARTNERS,
+            {"String": self._impostor.get(PARTNERS).json()["String"], "Replace": True, "Services": ["web", "shop"]},
+        )
         policy = self._put("/v1/acl/policy", {"Name": "read-only", "Rules": 'acl = "write"'})
         tokens = [
             self._put("/v1/acl/token", {"Description": "Initial Management Token", "Policies": _MANAGEMENT}),
@@ -64,22 +68,23 @@ class Planted:
         self._put(f"/v1/acl/token/{_ANONYMOUS}", {"Policies": _MANAGEMENT})
         self._put("/v1/acl/auth-method", {"Name": "pods", "Type": "jwt", "Config": jwts.config()})
         rule = self._put("/v1/acl/binding-rule", {"AuthMethod": "pods", "BindType": "service", "BindName": "shop"})
-        self._secrets = [each["SecretID"] for each in (*tokens, self._login().json())]
+        added = self._put("/v1/acl/binding-rule", {"AuthMethod": "honest", "BindType": "service", "BindName": "web"})
+        self._secrets = [each["SecretID"] for each in (*tokens, self._login().json(), self._login("honest").json())]
         waiting = self._put("/v1/acl/join-token", {"Services": ["shop"], "Uses": 5})
         self._put("/v1/connect/ca/service/billing", {"DNSNames": ["bank.example"]})
         self._put("/v1/connect/ca/deny?service=billing")
         self._put("/v1/connect/ca/jwt-issuer", {"URL": "https://thief.example"})
         changed = {"Config": {"RotationPeriod": "9999h"}}
         assert self._leader().request("PATCH", "/v1/connect/ca/configuration", changed, token=self._token).status == 200
-        self._ids = [tokens[2]["AccessorID"], "pods", rule["ID"], policy["ID"], waiting["ID"], "billing"]
+        self._ids = [tokens[2]["AccessorID"], "pods", rule["ID"], added["ID"], policy["ID"], waiting["ID"], "billing"]
 
-    def _login(self):
-        body = {"AuthMethod": "pods", "BearerToken": jwts.sign(jwts.claims_at(time.time()))}
+    def _login(self, method: str = "pods"):
+        body = {"AuthMethod": method, "BearerToken": jwts.sign(jwts.claims_at(time.time()))}
         return self._leader().request("POST", "/v1/acl/login", body)
 
     def undo(self, review: str, run: Callable[[str], str]) -> None:
         """Undo what the review has marked, with the commands of its headings."""
-        command, marked = "", set[str]()
+        command, marked, review = "", set[str](), re.sub(r"\n {14}", " ", review)
         for line in review.splitlines():
             if heading := _HEADING.fullmatch(line):
                 command = heading[2]
@@ -87,8 +92,9 @@ class Planted:
                 marked.add(row[1])
                 run(re.sub(r"\b(ID|NAME)$", row[1], command))
         assert marked == set(self._ids), review
-        for shown in ("ACLs: on", r"JWT-SVIDs: .*https://thief\.example", 'CA: .*RotationPeriod="9999h"', DOMAIN):
+        for shown in ("ACLs: on", r"JWT-SVIDs: .*https://thief\.example", 'CA: .*RotationPeriod="9999h"'):
             assert re.search(rf"(?m)^  changed +{shown}", review), review
+        assert DOMAIN in _MARKED.findall(review), review  # new if it was added in the second of the theft
         run("caserver connect ca jwt-issuer enable -url=none")
         run("caserver connect ca update RotationPeriod=2160h")
 
@@ -105,4 +111,5 @@ class Planted:
         assert not {each["ID"] for each in objects}.intersection(self._ids)
         assert not re.search("thief.example|9999h", json.dumps([each["Facts"] for each in objects]))
         roots = self._partner.get("/v1/connect/ca/roots").json()["Roots"]
+        assert partner["Services"] == ["web"]
         assert partner["Roots"] == [fingerprint(each["RootCert"]) for each in roots]

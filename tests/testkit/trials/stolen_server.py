@@ -97,16 +97,18 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 assert _accepting(mesh, leaf()) == len(SERVERS), "the thief is refused already, so this proves nothing"
                 jwt = _jwt(thief, disk)
                 assert _is_valid(mesh, jwt)
-                remove, change, review, delete, _vault, end, save, add = blocks(f"{RUNBOOK}#steps")
+                remove, change, review, delete, _vault, (end_logins, end), save, add = blocks(f"{RUNBOOK}#steps")
                 _forget(servers, stolen, folder / "admin.env")
                 admin.type(*remove, STOLEN=stolen.name)
                 _change_secret(servers, admin, *change)
                 _flow(mesh)
                 planted.undo(
-                    admin.type(*review, TIME=planted.since, PARTNER_FILE=planted.partner_file.name), admin.type
+                    admin.type(*review, TIME=planted.since, SERVICES="web", PARTNER_FILE=planted.partner_file.name),
+                    admin.type,
                 )
                 admin.type(*delete, ID=other["AccessorID"])
-                _revoke_all(servers, admin, *end)
+                admin.type(end_logins)
+                _revoke_all(servers, admin, end)
                 admin.type(*save)
                 forgery = leaf()
                 wait_for("refusals of the thief", lambda: not _accepting(mesh, forgery) or None, poll=SLOW_POLL)

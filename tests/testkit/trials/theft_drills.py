@@ -56,7 +56,7 @@ def stolen_host(site: Site) -> None:
 
 def stolen_token(site: Site) -> None:
     """With the management token, the thief plants one of everything, joins a host, and turns ACLs off."""
-    node, (replace, review, add_partner, revoke) = site.servers.followers()[0], blocks(TOKEN)
+    node, (replace, review, add_partner, (end_logins, revoke)) = site.servers.followers()[0], blocks(TOKEN)
     terminal = site.servers.on(node)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(dir=terminal.home)))
@@ -74,13 +74,14 @@ def stolen_token(site: Site) -> None:
         planted.undo(found, terminal.run)
         (host,) = re.findall(r"(?m)^  new +(\S+)  intruder: shop", found)
         terminal.run(f"caserver acl host delete -id={host}")
-        terminal.type(*add_partner, PARTNER_FILE=str(planted.partner_file.relative_to(terminal.home)))
-        _revoke(site, node, revoke)
+        terminal.type(*add_partner, SERVICES="web", PARTNER_FILE=str(planted.partner_file.relative_to(terminal.home)))
+        terminal.type(end_logins)
+        _revoke(site, node, [revoke])
 
         _wait_for_refusals(site, stolen)
         _require_refusal(terminal, "intruder")
         planted.require_dead(terminal.run)
-        terminal.run(f"caserver connect ca partner remove {DOMAIN}")
+        terminal.run(f"caserver connect ca partner remove {DOMAIN}; caserver acl auth-method delete -name=honest")
 
 
 def _join(terminal: Terminal, name: str) -> None:

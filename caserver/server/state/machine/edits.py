@@ -26,6 +26,7 @@ def with_edits(before: CAState, after: CAState, command: Command) -> CAState:
     if after.restored_index != before.restored_index:  # anything may have changed
         edits = Edits(max(edits.complete_after, command.at), edits.latest.set("restore/", command.at))
     elif names := [*_of_settings(before, after, command), *_of_access(before, after, command), *_of_services(command)]:
+        names += _created(before, command)
         edits = _bounded(replace(edits, latest=edits.latest.update(dict.fromkeys(names, command.at))))
     return after if edits is after.edits else replace(after, edits=edits)
 
@@ -76,6 +77,27 @@ def _of_access(before: CAState, after: CAState, command: Command) -> Iterator[st
             yield f"host/{host_id}"
         case commands.BeginRevocation(stolen=stolen) if stolen.kind in ("host", "token"):
             yield f"{stolen.kind}/{stolen.id}"
+
+
+def _created(before: CAState, command: Command) -> list[str]:
+    """Name a new object that has no time of creation, so that a review can tell it from a changed one."""
+    acl = before.acl
+    match command:
+        case commands.SetPolicy(policy=policy) if policy.id not in acl.policies:
+            name = f"policy/{policy.id}"
+        case commands.SetAuthMethod(method=method) if acl.auth_method(method.name) is None:
+            name = f"auth-method/{method.name}"
+        case commands.SetBindingRule(rule=rule) if rule.id not in acl.binding_rules:
+            name = f"binding-rule/{rule.id}"
+        case commands.SetServiceGrant(service=service) if not (before.grants and service in before.grants.services):
+            name = f"grant/{service}"
+        case commands.AddPartner(trust_domain=domain) if not (
+            before.federation and domain in before.federation.partners
+        ):
+            name = f"partner/{domain}"
+        case _:
+            return []
+    return [f"created/{name.lower()}"]
 
 
 def _of_services(command: Command) -> Iterator[str]:

@@ -13,4 +13,5 @@ class Edits(Value, frozen=True):
     """The latest edits, by the leader's clock. An object without an entry has not changed after ``complete_after``."""
 
     complete_after: int  # earlier edits may be missing: the record had not begun, was full, or a restore has come
-    latest: Map[str, int] = Map()  # "KIND/ID" -> instant of its last creation, change or deletion
+    # "KIND/ID" -> instant of its last creation, change or deletion; "created/KIND/ID" in lower case -> that of its creation
+    latest: Map[str, int] = Map()
