@@ -129,17 +129,15 @@ def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
     )
     say(f"Deleted tokens of logins: {', '.join(counts) or 'none'}.")
     if deleted.keys() - {HOST_METHOD}:
-        say(
-            "Workload agents, signers and the Python client log in by themselves. Users of `caserver login` must repeat it."
-        )
+        say("Workload agents and signers log in again by themselves. Users of `caserver login` must repeat it.")
 
 
 COMMANDS = (
     Command(
         words="acl token delete-logins",
         description="Delete the tokens of all logins, by auth methods and by hosts, as after a theft. Such a token keeps its "
-        "services when you delete the binding rule, so correct rules and auth methods first. Workload agents, signers and the "
-        "Python client log in again by themselves; users of `caserver login` must repeat it. It needs acl:write.",
+        "services when you delete the binding rule, so correct rules and auth methods first. Workload agents and signers "
+        "log in again by themselves; users of `caserver login` must repeat it. It needs acl:write.",
         example="caserver acl token delete-logins",
         flags=api_flags(),
         run=_delete_logins,
