@@ -171,11 +171,17 @@ def unwrapped(text: str) -> str:
 
 
 def _decoded_lines(found: re.Match[str]) -> str:
-    """Beside other text, base64 that stands for nothing useful is a comment."""
-    with suppress(WrongForm):
-        if _BASE64_LINE.search(found[0]) and (inner := _decoded(found[0])) != found[0]:
+    """Beside other text, base64 that stands for nothing complete is a comment."""
+    with suppress(ValueError):
+        is_decoded = _BASE64_LINE.search(found[0]) and (inner := _decoded(found[0])) != found[0]
+        if is_decoded and not any(map(_is_cut_off, pem.blocks(inner)[:1])):
             return f"\n{inner}\n"
     return found[0]
+
+
+def _is_cut_off(block: pem.Block) -> bool:
+    der = base64.b64decode(block.body)
+    return not block.is_whole or (der.startswith(b"\x30\x82") and len(der[4:]) < int.from_bytes(der[2:4]))
 
 
 def _decoded(text: str) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container
+from itertools import pairwise
 
 from msgspec import Struct
 
@@ -26,7 +27,8 @@ _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
 _DISABLED = re.compile(r"""^(?![ \t\ufeff"']*+-----[BE]).*-----BEGIN [^-\n]*+-----[ \t\r]*+$""", re.MULTILINE)
 _TABLE_KEY = re.compile(r"^[ \t]*+(?:certificate|issuing_ca|ca_chain)[ \t]++\[?(?=-----BEGIN )", re.MULTILINE)
 _MARK = re.compile(r"-----(BEGIN|END) ([A-Z0-9 #.]{1,40})-----")
-_SIDE = re.compile(r"((?:BEGIN|END)[ \xa0][A-Z0-9 \xa0#.]{1,40}+-{0,5})")  # also a mark with damaged dashes
+# Also a mark with damaged dashes, or one that somebody has reworded to disable its block.
+_SIDE = re.compile(r"((?:BEGIN|END)[ \xa0][A-Z0-9 \xa0#.]{1,40}+-{0,5}|-----[A-Za-z][^-\n]{0,60}+-----)")
 _WITHOUT_DASHES = re.compile(r"(?<!-----)BEGIN CERTIFICATE[^\w\s]*+\s++MI")  # as a word processor leaves it
 _CUT_MARK = re.compile(r"-----B[A-Z ]*-{0,4}")
 _LINE = 64
@@ -65,11 +67,10 @@ def blocks(text: str) -> list[Block]:
 def outside_blocks(text: str, change: Callable[[str], str]) -> str:
     """Apply ``change`` to the text between blocks. A block that is disabled, or lacks one of its marks, stays as it is."""
     parts = _SIDE.split(text)
-    for at in range(0, len(parts), 2):
-        if not any("BEGIN" in each for each in parts[max(at - 1, 0) : at]) and not any(
-            "END" in each for each in parts[at + 1 : at + 2]
-        ):
-            parts[at] = change(parts[at])
+    ends = [True, *(each.lstrip("-").upper().startswith("END") for each in parts[1::2]), False]
+    for number, (follows_end, precedes_end) in enumerate(pairwise(ends)):
+        if follows_end and not precedes_end:
+            parts[2 * number] = change(parts[2 * number])
     return "".join(parts)
 
 

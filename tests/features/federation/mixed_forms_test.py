@@ -48,11 +48,20 @@ def test_a_bundle_beside_another_form_is_refused(form, tmp_path):
     "disable",
     [
         lambda pem: pem.replace("-----B", "#-----B").replace("-----E", "#-----E"),
+        lambda pem: pem.replace("CERTIFICATE", "old CERTIFICATE"),
+        lambda pem: pem.replace("BEGIN", "BEGIN_OFF").replace("END", "END_OFF"),
+        lambda pem: pem.replace("BEGIN CERTIFICATE", "disabled").replace("END CERTIFICATE", "disabled"),
         lambda pem: "".join(f"# {line}\n" for line in pem.splitlines()[1:-1]),
     ],
 )
 def test_a_disabled_certificate_is_not_taken_for_bare_base64(disable):
     assert forms.certificates(FIRST + disable(SECOND)) == [FIRST]
+
+
+def test_the_beginning_of_a_certificate_in_a_note_does_not_spoil_the_file():
+    note = "The former root began with\n{}\n{}\n...\n".format(*SECOND.splitlines()[1:3])
+
+    assert forms.certificates(note + FIRST) == [FIRST]
 
 
 def test_a_certificate_whose_dashes_are_damaged_is_named():
