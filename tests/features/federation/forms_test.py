@@ -25,9 +25,9 @@ from caserver.server.config.tls_settings import TLSFiles
 from caserver.server.providers.vault import tls_files
 from caserver.server.providers.vault.endpoint import VaultServer
 from tests.contract.acl_world import put
-from tests.contract.partners import internet
 from tests.contract.revoking import read
 from tests.contract.world import START
+from tests.features.federation import commands_test
 from tests.features.federation.api_test import company_root
 from tests.features.hosts import commands_test as hosts_test
 from tests.testkit.doubles.partners import Domain
@@ -83,16 +83,7 @@ WRONG = {  # the content, and what its refusal says
 }
 
 
-@pytest_asyncio.fixture
-async def net():
-    async with internet() as found:
-        await found.cluster("us")
-        yield found
-
-
-@pytest.fixture
-def world(net):
-    return net.hosts["us.test"].world
+net, world = commands_test.net, commands_test.world
 
 
 class Places:
