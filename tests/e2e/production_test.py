@@ -224,9 +224,10 @@ def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
     first.run(". cluster/admin.env")
     wait_for("a warning", lambda: "not logged in since the restore" in first.attempt(DOCTOR).stdout or None, within=90)
     site["web"].run("systemctl restart caserver-workload")  # instead of half an hour until its next login
+    assert "management tokens from before the restore still work" in first.attempt(DOCTOR).stdout
+    first.run("\n".join([*finish, *end_tokens]))
     wait_until_healthy(first)
     assert first.run(roots) == before
-    first.run("\n".join([*finish, *end_tokens]))
 
 
 def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(site):
