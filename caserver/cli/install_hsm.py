@@ -26,7 +26,7 @@ ProtectClock=no
 
 @dataclass(frozen=True, slots=True)
 class _Needs:
-    """What a module needs beyond the unit."""
+    """The settings that a module needs beyond those of the unit."""
 
     groups: tuple[str, ...] = ()  # as Debian names them
     writes: tuple[str, ...] = ()

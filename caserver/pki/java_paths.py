@@ -1,4 +1,4 @@
-"""What Java rejects, although Go and OpenSSL accept it. The rules are those of RFC 5280 6.1, as OpenJDK 17 applies them.
+"""Chains that Java rejects, but Go and OpenSSL accept. The rules are those of RFC 5280 6.1, as OpenJDK 17 applies them.
 
 Java validates a chain in two ways. The trust manager of TLS ends the path at the nearest root. java-spiffe takes the whole
 chain as one path, so the certificates beyond that root count, too. Of a root, Java uses only name and key: it reads the

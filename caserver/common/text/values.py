@@ -18,7 +18,7 @@ _MAY_HOLD_COMMA = re.compile(r"@|://[^/]*/[^,]")  # an address with a password o
 
 
 class Kind(Enum):
-    """What a value is. This decides how it is read."""
+    """The kind of a value, which decides how it is read."""
 
     TEXT = auto()  # taken as it is
     SECRET = auto()  # like TEXT, but no message repeats it

@@ -1,4 +1,4 @@
-"""Which files in the directory of a service the agent may replace or delete. It sets all others aside.
+"""Tells the agent's own files in the directory of a service from those that it must set aside.
 
 A name proves nothing: ``cp own.key DIR/key.pem`` writes through the link into the directory of a version.
 """

@@ -1,4 +1,4 @@
-"""What servers tell each other because they may share a device: logins, wrong PINs, and the making of a key.
+"""Coordinates servers that may share a device: logins, wrong PINs, and the making of a key.
 
 A token counts the wrong PINs of all servers together, and locks after a few. So servers log in one at a time, and each one
 first learns which PINs the others have found wrong. This needs no leader, because the leader's PIN may be the wrong one.

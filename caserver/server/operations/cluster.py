@@ -102,7 +102,7 @@ class CheckKey(Request[KeyChecked], frozen=True):
 
 
 class DeviceUse(Answer, frozen=True):
-    """What one server does with its device."""
+    """The use that one server makes of its device."""
 
     logs_in: bool  # or is about to
     refusal: bytes  # the record of a PIN that its token has refused, with a salted hash; empty if there is none

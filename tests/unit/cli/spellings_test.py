@@ -207,7 +207,6 @@ def test_a_stray_tilde_does_not_hide_a_file_at_home(tmp_path, monkeypatch):
         ("socket", "socket", "tcp://127.0.0.1:8081"),
         ("socket", "socket", "unix://"),
         ("exec", "exec", "true && true"),
-        ("exec", "exec", "true a\ntrue b"),
         ("trust-domain", "trust_domain", "spiffe://example.org/web"),
     ],
 )

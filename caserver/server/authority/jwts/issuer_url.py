@@ -1,4 +1,4 @@
-"""What is wrong with an issuer URL, and which clouds would refuse the issuer. Pure functions."""
+"""Checks an issuer URL, and names the clouds that would refuse the issuer. Pure functions."""
 
 from __future__ import annotations
 

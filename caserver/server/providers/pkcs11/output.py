@@ -1,4 +1,4 @@
-"""What a module prints. Its last line often has the reason that the error code lacks.
+"""The output of a module. Its last line often has the reason that the error code lacks.
 
 The child writes into a file in memory, which it empties before each job. So nothing reaches the log unchecked, and a line
 belongs to the job that has failed.

@@ -1,4 +1,4 @@
-"""Which keys at a provider are the cluster's own, and which it has only inherited. Pure functions for ``apply``; level 4.
+"""Tells a cluster's own keys at a provider from those that it has inherited. Pure functions for ``apply``; level 4.
 
 A cluster that starts from a backup has the same names for its keys as the cluster that saved the backup. That cluster may
 still run, as during a drill, and no server can tell. So a cluster destroys only the keys that it has made since it took a

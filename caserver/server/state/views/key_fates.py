@@ -1,4 +1,4 @@
-"""What happens to the keys in a device when their roots go, as warnings for plans."""
+"""Warnings for plans about the keys in a device whose roots go."""
 
 from __future__ import annotations
 
