@@ -97,7 +97,7 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 assert _accepting(mesh, leaf()) == len(SERVERS), "the thief is refused already, so this proves nothing"
                 jwt = _jwt(thief, disk)
                 assert _is_valid(mesh, jwt)
-                remove, change, review, delete, _vault, (end_logins, end), save, add = blocks(f"{RUNBOOK}#steps")
+                remove, change, review, _vault, (end_logins, end), save, add = blocks(f"{RUNBOOK}#steps")
                 _forget(servers, stolen, folder / "admin.env")
                 admin.type(*remove, STOLEN=stolen.name)
                 _change_secret(servers, admin, *change)
@@ -106,7 +106,9 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                     admin.type(*review, TIME=planted.since, SERVICES="web", PARTNER_FILE=planted.partner_file.name),
                     admin.type,
                 )
-                admin.type(*delete, ID=other["AccessorID"])
+                listed = admin.type("caserver operator review || true")
+                (delete,) = re.findall(rf"(?s)Other tokens: \d+  \((caserver .+?)\).+?{other['AccessorID']}", listed)
+                admin.type(delete, ID=other["AccessorID"])
                 admin.type(end_logins)
                 _revoke_all(servers, admin, end)
                 admin.type(*save)
