@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import sys
 from collections.abc import Iterator, Mapping
 from datetime import datetime
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.issuer_check import check_issuer
-from caserver.cli.ca.notices import check_inherited_tokens
+from caserver.cli.ca.notices import check_inherited_tokens, health_document
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import format_flag, left, server_now, show
 from caserver.cli.upgrade import NoLevels, read_upgrade
@@ -83,7 +82,7 @@ def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
     """Mark the roots that ``ready`` reports as distrusted; it needs no token."""
     from msgspec.structs import replace  # noqa: PLC0415 - as above
 
-    problems = _document(api, "/v1/status/ready")["Degraded"] if len(bundle.roots) > 1 else ()
+    problems = health_document(api, "/v1/status/ready")["Degraded"] if len(bundle.roots) > 1 else ()
     reasons = " ".join(each["Reason"] for each in problems if each["Code"] == "RootDistrusted")
     return replace(bundle, distrusted=tuple(root.id for root in bundle.roots if root.id in reasons))
 
@@ -93,12 +92,12 @@ def _check_cluster(api: API, now: datetime, *, has_root: bool) -> list[Check]:
     from caserver.client.servers import is_unknown_token  # noqa: PLC0415
     from caserver.pki.diagnosis import Check, check_service_names  # noqa: PLC0415
 
-    problems = _document(api, "/v1/status/ready")["Degraded"]
+    problems = health_document(api, "/v1/status/ready")["Degraded"]
     is_led = all(each["Code"] != "NoLeader" for each in problems)
     query = {} if is_led else {"stale": ""}  # a server without a leader would wait for an election
     try:
-        health = _document(api, "/v1/operator/autopilot/health", **query)
-        forecast = _document(api, "/v1/connect/ca/forecast", **query)
+        health = health_document(api, "/v1/operator/autopilot/health", **query)
+        forecast = health_document(api, "/v1/connect/ca/forecast", **query)
         releases = []
         with contextlib.suppress(NoLevels):
             releases = [ca_health.check_releases(read_upgrade(api, **query))]
@@ -182,17 +181,6 @@ def _services(api: API) -> Iterator[str]:
             yield from (each["Service"] for each in page)
             if len(page) < _PAGE:
                 return
-
-
-def _document(api: API, path: str, **query: str) -> Any:
-    """Return the JSON answer, also if its status says that something is wrong."""
-    try:
-        return api.get(f"Error reading {path}", path, **query)
-    except CommandFailed as exc:
-        refusal = exc.__cause__
-        if isinstance(refusal, UnexpectedResponse) and refusal.text.startswith("{"):
-            return json.loads(refusal.text)
-        raise
 
 
 def _read(parsed: Parsed, flag: str) -> str:

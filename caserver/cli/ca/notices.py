@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from caserver.cli.api import API
     from caserver.pki.diagnosis import Check
 
-_INITIAL = "Initial Management Token"
-
 
 def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
     """Return a warning for each caserver whose confirmation a revocation would wait for in vain.
@@ -35,27 +33,38 @@ def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
     return []
 
 
+def health_document(api: API, path: str, **query: str) -> Any:
+    """Return the JSON answer, also if its status says that something is wrong."""
+    try:
+        return api.get(f"Error reading {path}", path, **query)
+    except CommandFailed as exc:
+        refusal = exc.__cause__
+        if isinstance(refusal, UnexpectedResponse) and refusal.text.startswith("{"):
+            return json.loads(refusal.text)
+        raise
+
+
 def problems_of_leader(api: API) -> list[str]:
     """Return the problems that the leader knows, such as a key or a provider that does not sign."""
     health: Any = {}
-    try:
-        health = api.get("", "/v1/operator/autopilot/health")
-    except CommandFailed as exc:
-        if isinstance(refusal := exc.__cause__, UnexpectedResponse) and refusal.text.startswith("{"):
-            health = json.loads(refusal.text)  # a server is unhealthy
+    with suppress(CommandFailed):
+        health = health_document(api, "/v1/operator/autopilot/health")
     return [f"{each['Code']}: {each['Reason']}" for each in health.get("Degraded", ())]
 
 
 def check_inherited_tokens(api: API) -> list[Check]:
     """Warn if a new cluster has a management token of its own, and still accepts those of its backup."""
     from caserver.pki.diagnosis import Check  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.state.stored.acl import INITIAL_DESCRIPTION  # noqa: PLC0415 - only doctor needs it
 
     with suppress(CommandFailed):
         roots = api.call("", "GET", "/v1/connect/ca/roots", query={"stale": ""})
         restored = int(roots.headers.get("X-Caserver-Restored", 0))
         tokens = api.get("", "/v1/acl/tokens", policy=BUILTIN_POLICY, stale="") if restored else ()
         old = [each["AccessorID"] for each in tokens if each["CreateIndex"] <= restored]
-        if old and any(each["CreateIndex"] > restored and each["Description"] == _INITIAL for each in tokens):
+        if old and any(
+            each["CreateIndex"] > restored and each["Description"] == INITIAL_DESCRIPTION for each in tokens
+        ):
             problem = f"management tokens from before the restore still work: {first_few(old)}"
             return [Check("tokens", problem, "run caserver acl token replace -delete-others", is_warning=True)]
     return []

@@ -1,4 +1,4 @@
-"""What ``install`` adds to existing files and to the unit, and which files ``install`` and ``uninstall`` keep."""
+"""``install`` extends existing files and the unit. It and ``uninstall`` keep the operator's files."""
 
 import asyncio
 import os

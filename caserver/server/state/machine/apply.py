@@ -96,9 +96,9 @@ Step = tuple[CAState, Result]
 def apply(state: CAState, command: Command) -> Step:
     """Return the state after ``command``, and the result."""
     after, result = _STEPS[type(command)](state, command)
-    if not isinstance(command, IssueLeaves) and after.restored_index == state.restored_index:
-        after = with_released_keys(state, after, command.at)
     if not isinstance(command, IssueLeaves):
+        if after.restored_index == state.restored_index:
+            after = with_released_keys(state, after, command.at)
         after = with_edits(state, after, command)
     return after if after.configuration is state.configuration else with_freed_templates(state, after), result
 

@@ -1,4 +1,4 @@
-"""Which reader is disconnected when too many answers wait."""
+"""A slow reader is disconnected when too many answers wait."""
 
 from __future__ import annotations
 
