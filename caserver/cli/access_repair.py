@@ -134,19 +134,19 @@ def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 COMMANDS = (
     Command(
-        words="acl token delete-logins",
+        words="tokens delete-logins",
         description="Delete the tokens of all logins, by auth methods and by hosts, as after a theft. Such a token keeps its "
         "services when you delete the binding rule, so correct rules and auth methods first. Workload agents and signers "
         "log in again by themselves; users of `caserver login` must repeat it. It needs acl:write.",
-        example="caserver acl token delete-logins",
+        example="caserver tokens delete-logins",
         flags=api_flags(),
         run=_delete_logins,
     ),
     Command(
-        words="acl token replace",
+        words="tokens replace",
         description="Replace the token in your token file by a new one with the same permissions, and delete the old one. It "
         "needs acl:write. After an interruption, run it again.",
-        example="caserver acl token replace -token-file=cluster/management.token",
+        example="caserver tokens replace -token-file=cluster/management.token",
         flags=api_flags(
             Flag(
                 "delete-others",

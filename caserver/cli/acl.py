@@ -458,11 +458,11 @@ _POLICY_CONTENT = (
 
 
 def acl_command(words: str, description: str, example: str, work: Callable[[ACL], None], *flags: Flag) -> Command:
-    """Return a command of the group ``acl``."""
+    """Return a command that calls ``/v1/acl``."""
     return Command(
-        words=f"acl {words}",
+        words=words,
         description=description,
-        example=f"caserver acl {example}",
+        example=f"caserver {example}",
         flags=api_flags(*flags),
         run=lambda parsed, environ: work(ACL(parsed, environ)),
     )
@@ -470,18 +470,18 @@ def acl_command(words: str, description: str, example: str, work: Callable[[ACL]
 
 COMMANDS = (
     acl_command(
-        "bootstrap",
+        "acl bootstrap",
         "Create the first management token. Its secret is shown only once. Authenticate with the bootstrap secret, which "
         "is in the file acl-bootstrap-secret in the data_dir of every server.",
-        "bootstrap -token-file=/var/lib/caserver/acl-bootstrap-secret -out=management.token",
+        "acl bootstrap -token-file=/var/lib/caserver/acl-bootstrap-secret -out=management.token",
         _bootstrap,
         OUT,
         *FORMAT,
     ),
     acl_command(
-        "enable",
-        "Enable ACLs on all servers, or change the default policy. Needs a management token. Consul has no such command.",
-        "enable -default-policy=deny",
+        "acl enable",
+        "Enable ACLs on all servers, or change the default policy. Needs a management token.",
+        "acl enable -default-policy=deny",
         _enable,
         Flag(
             "default-policy",
@@ -490,41 +490,41 @@ COMMANDS = (
         ),
     ),
     acl_command(
-        "disable",
+        "acl disable",
         "Disable ACLs on all servers. Every client may then do everything; tokens and policies are kept. Needs a management "
-        "token. Consul has no such command.",
-        "disable",
+        "token.",
+        "acl disable",
         _disable,
     ),
     acl_command(
-        "policy create",
+        "policies create",
         "Create a policy.",
-        'policy create -name=web -rules=\'service "web" { policy = "write" }\'',
+        'policies create -name=web -rules=\'service "web" { policy = "write" }\'',
         _create_policy,
         Flag("name", "Name of the policy.", kind=Kind.WORD),
         *_POLICY_CONTENT,
         *FORMAT,
     ),
     acl_command(
-        "policy delete",
+        "policies delete",
         "Delete a policy. Tokens with this policy lose its permissions.",
-        "policy delete -name=web",
+        "policies delete -name=web",
         _delete_policy,
         *_POLICY_ID,
     ),
-    acl_command("policy list", "List the policies.", "policy list", _list_policies, *FORMAT),
+    acl_command("policies", "List the policies.", "policies", _list_policies, *FORMAT),
     acl_command(
-        "policy read",
+        "policies read",
         "Show a policy with its rules.",
-        "policy read -name=global-management",
+        "policies read -name=global-management",
         _read_policy,
         *_POLICY_ID,
         *FORMAT,
     ),
     acl_command(
-        "policy update",
+        "policies update",
         "Change a policy. Fields without a flag stay as they are.",
-        "policy update -name=web -rules=@web.hcl",
+        "policies update -name=web -rules=@web.hcl",
         _update_policy,
         _POLICY_ID[0],
         Flag("name", "With -id: the new name. Without -id: the name of the policy.", kind=Kind.WORD),
@@ -533,18 +533,18 @@ COMMANDS = (
         *FORMAT,
     ),
     acl_command(
-        "token clone",
+        "tokens clone",
         "Create a token with the same permissions as another one.",
-        "token clone -id=b6b85",
+        "tokens clone -id=b6b85",
         _clone_token,
         *_TOKEN_ID,
         DESCRIPTION,
         *FORMAT,
     ),
     acl_command(
-        "token create",
+        "tokens create",
         "Create a token. Its secret is shown only once.",
-        "token create -description=web -policy-name=web",
+        "tokens create -description=web -policy-name=web",
         _create_token,
         Flag("accessor", "Accessor ID for the token, a UUID. The default is a new one.", kind=Kind.WORD),
         Flag(
@@ -558,26 +558,26 @@ COMMANDS = (
         *FORMAT,
     ),
     acl_command(
-        "token delete",
+        "tokens delete",
         "Delete a token. An unknown ID is only a warning, so you can repeat the command.",
-        "token delete -id=b6b85",
+        "tokens delete -id=b6b85",
         _delete_token,
         *_TOKEN_ID,
     ),
-    acl_command("token list", "List the tokens without their secrets.", "token list", _list_tokens, *FORMAT),
+    acl_command("tokens", "List the tokens without their secrets.", "tokens", _list_tokens, *FORMAT),
     acl_command(
-        "token read",
+        "tokens read",
         "Show a token without its secret.",
-        "token read -self",
+        "tokens read -self",
         _read_token,
         *_TOKEN_ID,
         Flag("self", "Show the token of this request.", takes=Takes.NOTHING),
         *FORMAT,
     ),
     acl_command(
-        "token update",
+        "tokens update",
         "Change a token. Fields without a flag stay as they are.",
-        "token update -id=b6b85 -append-policy-name=db",
+        "tokens update -id=b6b85 -append-policy-name=db",
         _update_token,
         *_TOKEN_ID,
         DESCRIPTION,

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, listed_faults, say
 from caserver.common.text.fields import Fault, fault_text, fold
 from caserver.errors import InvalidConfig
 
@@ -233,11 +233,6 @@ def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initializ
         raise InvalidConfig(fault_text(in_spelling_of(connect.ca_config, named, formats[configuration.provider])))
 
 
-def listed(heading: str, exc: InvalidConfig) -> str:
-    """Return the faults of a configuration below a heading, one a line."""
-    return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())
-
-
 @contextmanager
 def loading() -> Iterator[None]:
     """Exempt everything that is loaded in this block from garbage collection: it stays until the process ends."""
@@ -266,7 +261,7 @@ def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     try:
         warnings = _warnings(parsed, environ)
     except InvalidConfig as exc:
-        raise CommandFailed(listed("Config validation failed:", exc)) from exc
+        raise CommandFailed(listed_faults("Config validation failed:", exc)) from exc
     for warning in warnings:
         complain(f"Warning: {warning}")
     if not parsed.switch("quiet"):
@@ -315,9 +310,9 @@ def _version(_: Parsed, __: Mapping[str, str]) -> None:
 
 COMMANDS = (
     Command(
-        words="agent",
+        words="server",
         description="Run a server of the certificate authority until it is interrupted.",
-        example="caserver agent -config-file=/etc/caserver/node1.hcl",
+        example="caserver server -config-file=/etc/caserver/node1.hcl",
         flags=_AGENT_FLAGS,
         run=_agent,
     ),
@@ -325,7 +320,7 @@ COMMANDS = (
         words="validate",
         usage="[options] FILE_OR_DIRECTORY...",
         arguments=Kind.READ,
-        description="Check a configuration without starting a server. It is read as `caserver agent` would read it with the "
+        description="Check a configuration without starting a server. It is read as `caserver server` would read it with the "
         "same options and environment, and all faults are reported at once. The files of a workload agent are read as "
         "`caserver workload` would read them.",
         example="caserver validate /etc/caserver/node1.hcl",

@@ -10,22 +10,23 @@ from typing import Any, BinaryIO
 from caserver.cli.failover import NO_LEADER, Failover
 from caserver.cli.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, warn
-from caserver.client import Answer, Client, ClientError, ClientSettings
+from caserver.cli.style import is_released
+from caserver.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
 
 API_FLAGS: tuple[Flag, ...] = (
-    Flag("ca-file", "File with the CA certificates to verify the agent with. Also CONSUL_CACERT.", kind=Kind.READ),
-    Flag("ca-path", "Directory of such files. Also CONSUL_CAPATH.", kind=Kind.READ),
-    Flag("client-cert", "Client certificate, if the agent requires one. Also CONSUL_CLIENT_CERT.", kind=Kind.READ),
-    Flag("client-key", "Private key of the client certificate. Also CONSUL_CLIENT_KEY.", kind=Kind.READ),
-    Flag("datacenter", "Datacenter to query. The default is that of the agent.", kind=Kind.WORD),
+    Flag("ca-file", "File with the CA certificates to verify the server with. Also CASERVER_CACERT.", kind=Kind.READ),
+    Flag("ca-path", "Directory of such files. Also CASERVER_CAPATH.", kind=Kind.READ),
+    Flag("client-cert", "Client certificate, if the server requires one. Also CASERVER_CLIENT_CERT.", kind=Kind.READ),
+    Flag("client-key", "Private key of the client certificate. Also CASERVER_CLIENT_KEY.", kind=Kind.READ),
+    Flag("datacenter", "Datacenter to query. The default is that of the server.", kind=Kind.WORD),
     Flag(
         "http-addr",
-        f"Address of the agent: host:port, a URL or unix:///path. The default is http://{DEFAULT_ADDRESS}. Also "
-        "CONSUL_HTTP_ADDR; with CONSUL_HTTP_SSL=true an address without a scheme means HTTPS. A URL may have the "
-        "path of a proxy; its user:password is in CONSUL_HTTP_AUTH. Without this flag, a command goes on at the other "
+        f"Address of the server: host:port, a URL or unix:///path. The default is http://{DEFAULT_ADDRESS}. Also "
+        "CASERVER_HTTP_ADDR; with CASERVER_HTTP_SSL=true an address without a scheme means HTTPS. A URL may have the "
+        "path of a proxy; its user:password is in CASERVER_HTTP_AUTH. Without this flag, a command goes on at the other "
         "servers in CASERVER_HTTP_SERVERS when one of them fails.",
         placeholder="address",
         kind=Kind.ADDRESS,
@@ -35,17 +36,21 @@ API_FLAGS: tuple[Flag, ...] = (
         "Let any server answer, not only the leader. Faster, but the answer may be out of date.",
         takes=Takes.NOTHING,
     ),
-    Flag("tls-server-name", "Name to verify in the agent's certificate. Also CONSUL_TLS_SERVER_NAME.", kind=Kind.HOST),
     Flag(
-        "token", "ACL token. Prefer CONSUL_HTTP_TOKEN: other users can see flags in the process list.", kind=Kind.SECRET
+        "tls-server-name", "Name to verify in the server's certificate. Also CASERVER_TLS_SERVER_NAME.", kind=Kind.HOST
     ),
-    Flag("token-file", "File that contains the ACL token. Also CONSUL_HTTP_TOKEN_FILE.", kind=Kind.READ),
+    Flag(
+        "token",
+        "ACL token. Prefer CASERVER_HTTP_TOKEN: other users can see flags in the process list.",
+        kind=Kind.SECRET,
+    ),
+    Flag("token-file", "File that contains the ACL token. Also CASERVER_HTTP_TOKEN_FILE.", kind=Kind.READ),
 )
 
 
 def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
     """Return the flag groups of a command that calls the API: its own ``flags``, then ``API_FLAGS``."""
-    return (*options(*flags), ("API options (each CONSUL_ variable also exists as CASERVER_, which wins)", API_FLAGS))
+    return (*options(*flags), ("API options (each variable also works with CONSUL_ in place of CASERVER_)", API_FLAGS))
 
 
 class API:
@@ -106,9 +111,14 @@ class API:
 
 def described(exc: ClientError, failure: str = "") -> str:
     """Return the message of a failed call, with its remedy on a second line."""
-    text = f"{failure}: {exc}" if failure else str(exc)
-    remedy = exc.remedy or ("find out why: caserver connect ca doctor" if f"({NO_LEADER})" in text else "")
+    cause = _cause(exc) if isinstance(exc, UnexpectedResponse) and not is_released() else str(exc)
+    text = f"{failure}: {cause}" if failure else cause
+    remedy = exc.remedy or ("find out why: caserver connect ca doctor" if f"({NO_LEADER})" in str(exc) else "")
     return text + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else "")
+
+
+def _cause(exc: UnexpectedResponse) -> str:
+    return exc.text or f"the server has answered with status {exc.status}"
 
 
 def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSettings:

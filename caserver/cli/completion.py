@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import partial
 
 from caserver.cli.flags import Command, Kind, Parsed, Takes, UsageError
 from caserver.cli.help import pages
 from caserver.cli.output import say
+from caserver.cli.verbs import VERBS
 
 _BASH = """\
 # Install with:  caserver completion bash > /etc/bash_completion.d/caserver
@@ -47,13 +47,12 @@ def candidates(words: Sequence[str], verbs: Mapping[str, Command]) -> list[str]:
     *before, last = words or [""]
     begun = (verbs.get(" ".join(before[:count])) for count in range(len(before), 0, -1))
     command = next(filter(None, begun), None)
-    if command is None:
-        depth = len(before)
-        found = [each.split()[depth] for each in verbs if each.split()[:depth] == before and len(each.split()) > depth]
-    elif last.startswith("-"):
+    depth = len(before)
+    found = [each.split()[depth] for each in verbs if each.split()[:depth] == before and len(each.split()) > depth]
+    if command and last.startswith("-"):
         found = _flags(command, before[-1], dashes="--" if last.startswith("--") else "-")
-    else:
-        found = {"completion": list(_SCRIPTS), "help": ["commands", *pages()]}.get(command.words, [])
+    elif command:
+        found = {"completion": list(_SCRIPTS), "help": ["commands", *pages()]}.get(command.words, found)
     return sorted({each for each in found if each.startswith(last)})
 
 
@@ -64,10 +63,10 @@ def _flags(command: Command, previous: str, *, dashes: str) -> list[str]:
     return [f"{dashes}h", *(f"{dashes}{flag.name}" + ("" if flag.takes is Takes.NOTHING else "=") for flag in flags)]
 
 
-def _completion(parsed: Parsed, _: Mapping[str, str], *, verbs: Mapping[str, Command]) -> None:
+def _completion(parsed: Parsed, _: Mapping[str, str]) -> None:
     shell, *words = parsed.arguments or [""]
     if shell == "words":
-        if found := candidates(words, verbs):
+        if found := candidates(words, VERBS):
             say("\n".join(found))
     elif shell in _SCRIPTS and not words:
         say(_SCRIPTS[shell])
@@ -75,13 +74,13 @@ def _completion(parsed: Parsed, _: Mapping[str, str], *, verbs: Mapping[str, Com
         raise UsageError(f"name one shell: {', '.join(_SCRIPTS)}")
 
 
-def command(verbs: Mapping[str, Command]) -> Command:
-    """Return the command ``completion``, which completes ``verbs``."""
-    return Command(
+COMMANDS = (
+    Command(
         words="completion",
         usage="bash|zsh|fish",
         arguments=Kind.TEXT,
         description="Print the completion script of a shell. The script also fits later versions of caserver.",
         example="caserver completion bash > /etc/bash_completion.d/caserver",
-        run=partial(_completion, verbs=verbs),
-    )
+        run=_completion,
+    ),
+)

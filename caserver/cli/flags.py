@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
+from caserver.cli.style import is_released
 from caserver.common.text import values
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
@@ -100,7 +101,7 @@ class Parsed:
 class Command:
     """One command."""
 
-    words: str  # "connect ca roots"
+    words: str  # its name in ``caserver.commands``
     description: str  # the first sentence says what the command does
     run: Callable[[Parsed, Mapping[str, str]], int | None]  # parsed flags, environment -> exit code; None is 0
     example: str = ""  # empty: the command without arguments
@@ -114,13 +115,19 @@ class Command:
         """The first sentence of the description, without its period."""
         return self.description.partition("\n")[0].partition(". ")[0].removesuffix(".")
 
+    def spelled(self, released: str) -> Command:
+        """Return the same command under its released spelling."""
+        example = self.example.replace(f"caserver {self.words}", f"caserver {released}", 1)
+        return replace(self, words=released, example=example)
+
     def parse(self, arguments: Sequence[str]) -> Parsed:
         """Parse and read the words after the command, and print warnings; UsageError, with Go's message where it has one."""
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
         warnings = [*parsed.warnings, *(self._overridden(each, parsed) for each in parsed.overridden)]
         if parsed.arguments and self.usage in _ONLY_FLAGS:  # perhaps a flag without its dash: `rotate dry-run`
             fault = f"unexpected argument {_quoted(parsed.arguments[0])}; flags begin with a dash"
-            if self.words.split()[-1] not in _HARMLESS and set(parsed.arguments) != {"true"}:  # as in `-local true`
+            is_harmless = self.words.split()[-1] in _HARMLESS or set(parsed.arguments) == {"true"}  # `-local true`
+            if not (is_harmless and is_released()):
                 raise UsageError(fault)
             warnings.append(f"ignored the {fault}")
         with _reading("argument", warnings) as warn:
@@ -141,11 +148,12 @@ class Command:
             raise UsageError(f"-{flag.name} may be given only once; {remedy}")
         return f"-{flag.name} is given more than once, and only the last value counts" + (remedy and f"; {remedy}")
 
-    def help(self) -> str:
-        """Return the text of ``-h``."""
+    def help(self, related: str = "") -> str:
+        """Return the text of ``-h``; ``related`` names other commands."""
         parts = [_wrapped(self.description), f"Usage: caserver {self.words} {self.usage}".rstrip()]
         example = self.example or f"caserver {self.words}"
         parts.append(f"Example:\n\n      $ {example}")
+        parts += [related.rstrip()] if related else []
         for title, group in self.flags:
             parts.append(title)
             parts.extend(_flag_help(flag) for flag in group)

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from caserver.cli.flags import Command, Kind, Parsed, UsageError
-from caserver.cli.output import say, table
+from caserver.cli.output import emit, table
 from caserver.common.text.fields import nearest
 
 WIDTH_MAX = 110  # columns; longer lines are tiring to read
@@ -156,7 +156,7 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     import pydoc  # noqa: PLC0415 - as above
 
     if (name := " ".join(parsed.arguments)).partition("/")[0] in ("deploy", "configs"):
-        say(_shipped(name))
+        emit(_shipped(name))
         return 0
     markdown = _markdown("-".join(parsed.arguments).lower() or _INDEX)
     width = min(WIDTH_MAX, shutil.get_terminal_size().columns)

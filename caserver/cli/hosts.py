@@ -215,11 +215,10 @@ _NAMES = name_flags("If the host has several services, write SERVICE=NAME.")
 
 COMMANDS = (
     acl_command(
-        "join-token create",
+        "invite",
         "Create a token with which one host can join, or several with -uses. The line Join has it together with the servers "
-        "and their CA, for `caserver workload -join-file`. The host then gets tokens for its services with its own key. "
-        "Consul has no such command.",
-        "join-token create -service=web -service=db -host-name=web-1 -out=web.join",
+        "and their CA, for `caserver workload -join-file`. The host then gets tokens for its services with its own key.",
+        "invite -service=web -service=db -host-name=web-1 -out=web.join",
         _create_join_token,
         Flag(
             "service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES, kind=Kind.SERVICE
@@ -254,36 +253,35 @@ COMMANDS = (
         FORMAT[0],
     ),
     acl_command(
-        "host delete",
-        "Delete a host with its tokens, or a join token. The certificates of the host stay valid until they expire. "
-        "Consul has no such command.",
-        "host delete -name=web-1",
+        "hosts delete",
+        "Delete a host with its tokens, or a join token. The certificates of the host stay valid until they expire.",
+        "hosts delete -name=web-1",
         _delete_host,
         *_SELECT,
     ),
     acl_command(
-        "host list",
+        "hosts",
         "List the hosts with their services that fail or are behind, and the join tokens that were not used yet. "
-        "Label and Release are what a host says of itself. Consul has no such command.",
-        "host list",
+        "Label and Release are what a host says of itself.",
+        "hosts",
         _list_hosts,
         FORMAT[0],
     ),
     acl_command(
-        "host prune",
+        "hosts prune",
         "Delete the hosts that have not logged in for some time; a running agent does so every half hour. It refuses while "
-        "no other host shows that logins work, as after an outage or with a wrong clock. Consul has no such command.",
-        "host prune -silent-for=720h -dry-run",
+        "no other host shows that logins work, as after an outage or with a wrong clock.",
+        "hosts prune -silent-for=720h -dry-run",
         _prune_hosts,
         Flag("silent-for", "Time since the last login: at least 2h.", placeholder="duration", kind=Kind.DURATION),
         Flag("dry-run", "Only list these hosts.", Takes.NOTHING),
         Flag("force", "Delete them even if no other host shows that logins work.", Takes.NOTHING),
     ),
     acl_command(
-        "host update",
+        "hosts update",
         "Change a host or a join token. Fields without a flag stay as they are. Leaves with a removed service or name stay valid until "
-        "they expire. Consul has no such command.",
-        "host update -name=web-1 -service=web -service=db",
+        "they expire.",
+        "hosts update -name=web-1 -service=web -service=db",
         _update_host,
         *_SELECT,
         Flag(

@@ -13,10 +13,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli.agent import SOURCES, listed, load
+from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
-from caserver.cli.output import complain, say, warn_of_even_servers
+from caserver.cli.output import complain, listed_faults, say, warn_of_even_servers
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
@@ -220,7 +220,7 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
         )
         for each in (*_SETTINGS, _SECRET_FILE):
             text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
-        raise CommandFailed(listed("Nothing was written:", InvalidConfig(text)))
+        raise CommandFailed(listed_faults("Nothing was written:", InvalidConfig(text)))
     return config
 
 
@@ -547,7 +547,7 @@ COMMANDS = (
         description="Write the files of a new cluster. HTTPS, ACLs, the audit trail and backups are on.\n\n"
         "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
         "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
-        "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver agent "
+        "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver server "
         f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the servers, {_CA} and {_TOKEN}.\n\n"
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
         "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "

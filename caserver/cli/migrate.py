@@ -52,13 +52,13 @@ _NODE = Flag(
 )
 COMMANDS = (
     Command(
-        words="operator migrate",
+        words="migrate",
         usage="-config-file=FILE",
         description="Convert a data directory of format 1. Stop all servers, run this command on each one, then start "
         "all of them. It keeps the former files, and can be repeated after an interruption.\n\n"
         "Those files have no MACs, so the command trusts their content. Do not run it on a server that already ran a later "
         "release, unless you went back yourself. `caserver help releases` has all steps.",
-        example="caserver operator migrate -config-dir=/etc/caserver/conf.d",
+        example="caserver migrate -config-dir=/etc/caserver/conf.d",
         flags=options(*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS),
         run=_migrate,
     ),

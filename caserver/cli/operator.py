@@ -230,16 +230,16 @@ def older_roots_text(keyring: Any) -> str:
 
 COMMANDS = (
     Command(
-        words="operator autopilot get-config",
+        words="cluster limits",
         description="Show the limits that decide whether a server is healthy. They follow from the configuration files.",
         flags=api_flags(_FORMAT),
         run=_autopilot,
     ),
     Command(
-        words="operator keyring https-ca",
+        words="cluster https-ca",
         description="Print the CA of the HTTPS certificates that servers issue with tls.auto. There is one for each listed "
         "cluster secret. It needs no token.",
-        example="caserver operator keyring https-ca -out=https-ca.pem",
+        example="caserver cluster https-ca -out=https-ca.pem",
         flags=api_flags(
             Flag(
                 "out",
@@ -251,19 +251,19 @@ COMMANDS = (
         run=_https_ca,
     ),
     Command(
-        words="operator keyring status",
+        words="secret",
         description="Show the keys of the cluster secret. The output tells which server holds which key, which "
         "keys can be removed, and the next step of a change.",
         flags=api_flags(_FORMAT),
         run=_keyring_status,
     ),
     Command(
-        words="operator raft add-peer",
+        words="cluster add",
         description="Add a server to the running cluster. First start it with -rejoin or join_existing. The command waits until the "
         "server has caught up and votes. It is safe to repeat.",
         usage="[options] NAME",
         arguments=Kind.TEXT,
-        example="caserver operator raft add-peer ca4 -address=10.0.0.4",
+        example="caserver cluster add ca4 -address=10.0.0.4",
         flags=api_flags(
             Flag(
                 "address",
@@ -276,16 +276,16 @@ COMMANDS = (
         run=_add_peer,
     ),
     Command(
-        words="operator raft list-peers",
+        words="cluster",
         description="List the servers and the leader.",
         flags=api_flags(_FORMAT),
         run=_list_peers,
     ),
     Command(
-        words="operator raft remove-peer",
+        words="cluster remove",
         description="Remove a server from the running cluster. Its process ends. It may be the leader, but a majority "
         "of the remaining servers must answer. The command is safe to repeat.",
-        example="caserver operator raft remove-peer -id=ca3",
+        example="caserver cluster remove -id=ca3",
         flags=api_flags(
             Flag("address", "Raft address of the server.", placeholder="address", kind=Kind.ADDRESS),
             Flag("id", "ID of the server, as list-peers shows it.", kind=Kind.WORD),
@@ -293,9 +293,9 @@ COMMANDS = (
         run=_remove_peer,
     ),
     Command(
-        words="operator raft transfer-leader",
+        words="cluster transfer-leader",
         description="Transfer leadership to another server. The default is the one with the most recent log.",
-        example="caserver operator raft transfer-leader -id=ca2",
+        example="caserver cluster transfer-leader -id=ca2",
         flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.", kind=Kind.WORD)),
         run=_transfer_leader,
     ),

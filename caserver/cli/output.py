@@ -12,23 +12,31 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.flags import Flag, Parsed
+from caserver.cli.style import respelled
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
     from email.message import Message
+
+    from caserver.errors import InvalidConfig
 
 _BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed as several lines
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
 def say(text: str) -> None:
-    """Print to standard output, ending the line."""
+    """Print a message to standard output, ending the line."""
+    emit(respelled(text, sys.stdout))
+
+
+def emit(text: str) -> None:
+    """Print data to standard output, ending the line. Unlike in a message, every word stays as it is."""
     sys.stdout.write(printable_lines(text.removesuffix("\n") + "\n"))
 
 
 def complain(text: str) -> None:
     """Print to standard error, ending the line."""
-    sys.stderr.write(printable_lines(text.removesuffix("\n") + "\n"))
+    sys.stderr.write(printable_lines(respelled(text, sys.stderr).removesuffix("\n") + "\n"))
 
 
 def warn(warnings: list[str]) -> None:
@@ -44,7 +52,15 @@ def format_flag(*formats: str) -> Flag:
 
 def show(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
     """Print a document: as JSON with ``-format=json``, otherwise as text."""
-    say(as_json(document) if parsed.text("format") == "json" else as_text(escaped(document)))
+    if parsed.text("format") == "json":
+        emit(as_json(document))
+    else:
+        say(as_text(escaped(document)))
+
+
+def listed_faults(heading: str, exc: InvalidConfig) -> str:
+    """Return the faults of a configuration below a heading, one a line."""
+    return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())
 
 
 def escaped(document: Any) -> Any:

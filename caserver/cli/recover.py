@@ -204,11 +204,11 @@ def _report(config: AgentConfig, plan: Import, *, changed: bool) -> None:
 
 COMMANDS = (
     Command(
-        words="operator recover export",
+        words="recover export",
         usage="-config-file=FILE [-out=FILE]",
-        description="Write the state of a stopped server to a file. `caserver operator recover import` reads it on the "
+        description="Write the state of a stopped server to a file. `caserver recover import` reads it on the "
         "servers of the new list. The file is authenticated with the cluster secret, and keys in it stay sealed.",
-        example="caserver operator recover export -config-dir=/etc/caserver/conf.d -out=ca1.export",
+        example="caserver recover export -config-dir=/etc/caserver/conf.d -out=ca1.export",
         flags=options(
             *SOURCES,
             DATA_DIR,
@@ -222,12 +222,12 @@ COMMANDS = (
         run=_export,
     ),
     Command(
-        words="operator recover import",
+        words="recover import",
         usage="-config-file=FILE [-survivor] EXPORT...",
         arguments=Kind.READ,
         description="Make this stopped server a member of the new list in its configuration. Give the exports of a majority "
         "of the old servers, the same ones on every new server. The most recent state is used.",
-        example="caserver operator recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
+        example="caserver recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
         flags=options(
             *SOURCES,
             Flag(

@@ -20,6 +20,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Usage
 from caserver.cli.management import read_access
 from caserver.cli.output import complain, format_flag, server_now, show
 from caserver.cli.review_rows import LOGINS, MANAGEMENT, Row
+from caserver.cli.verbs import VERBS
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
 
@@ -147,10 +148,8 @@ def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[
 
 def _health(parsed: Parsed, environ: Mapping[str, str]) -> list[Any]:
     """Return the failures and warnings of ``doctor``."""
-    from caserver.cli import VERBS  # noqa: PLC0415 - that module imports this one
-
     with redirect_stdout(io.StringIO()) as printed:
-        VERBS["connect ca doctor"].run(replace(parsed, given={**parsed.given, "format": "json"}), environ)
+        VERBS["doctor"].run(replace(parsed, given={**parsed.given, "format": "json"}), environ)
     return [each for each in json.loads(printed.getvalue())["Checks"] if each["Remedy"]]
 
 
@@ -281,7 +280,7 @@ def _health_lines(problems: list[Any] | None) -> Iterator[str]:
 
 COMMANDS = (
     Command(
-        words="operator review",
+        words="review",
         description="Show everything that an intruder may have changed, the most dangerous first. These are management "
         "tokens, servers, settings, roots, partners, logins, policies, other tokens, hosts, grants and denials. Each "
         "heading has the command that ends or corrects its objects. Ordinary tokens of hosts are left out. The exit code "
@@ -289,7 +288,7 @@ COMMANDS = (
         "With -since, each object is new, changed, gone, unchanged or unknown, and only unchanged management tokens are "
         "shown. The times are those of the leader's clock, so allow a margin. After a restore, no object counts as "
         "unchanged. A thief who controlled the leader can have falsified the times.",
-        example="caserver operator review -since=7d",
+        example="caserver review -since=7d",
         flags=api_flags(
             Flag(
                 "since",

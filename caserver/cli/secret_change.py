@@ -304,14 +304,14 @@ def _change(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 COMMANDS = (
     Command(
-        words="operator keyring change",
+        words="secret change",
         usage="-dir=DIR [options] SSH_DESTINATION...",
         arguments=Kind.TEXT,
         description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
         "rounds with `keyring set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
         "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
         "Name only machines that you trust: each gets the new secret.",
-        example="caserver operator keyring change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
+        example="caserver secret change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
         flags=api_flags(
             Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
             Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
@@ -331,11 +331,11 @@ COMMANDS = (
         run=_change,
     ),
     Command(
-        words="operator keyring set",
+        words="secret set",
         usage="-round=N [options] < FILE",
         description="Take one round of a change of the secret on an installed server, as root. Standard input has the new "
         f"secret. The command edits {places.SECRET}, and reloads the server. If that refuses, the file is put back.",
-        example="caserver operator keyring set -round=1 < new.secret",
+        example="caserver secret set -round=1 < new.secret",
         flags=options(
             Flag(
                 "round",

@@ -191,7 +191,7 @@ def _unopened(source: Path, exc: OSError) -> CommandFailed:
 
 COMMANDS = (
     Command(
-        words="snapshot save",
+        words="backup",
         usage="[options] FILE",
         arguments=Kind.WRITE,
         description="Save a snapshot of the whole state. It contains roots, configuration, ledger, tokens and policies, and "
@@ -199,23 +199,23 @@ COMMANDS = (
         "snapshot of caserver; any other FILE becomes FILE.kept-1.\n\n"
         "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
         "the snapshot is useless.",
-        example="caserver snapshot save backup.snap",
+        example="caserver backup backup.snap",
         flags=api_flags(),
         run=_save,
     ),
     Command(
-        words="snapshot inspect",
+        words="backup inspect",
         usage="[options] FILE",
         arguments=Kind.READ,
         description="Verify a snapshot file and show its date, trust domain and roots. No server is needed. SealingKey "
-        "names the cluster secret that a restore needs, as `caserver operator keyring status` does. For a "
-        "snapshot of Consul, it lists what `caserver agent -restore=FILE` takes and what it leaves out.",
-        example="caserver snapshot inspect backup.snap",
+        "names the cluster secret that a restore needs, as `caserver secret` does. For a "
+        "snapshot of Consul, it lists what `caserver server -restore=FILE` takes and what it leaves out.",
+        example="caserver backup inspect backup.snap",
         flags=options(format_flag("table", "json")),
         run=_inspect,
     ),
     Command(
-        words="snapshot restore",
+        words="restore",
         usage="[options] FILE",
         arguments=Kind.READ,
         description="Replace the state of the whole cluster with a snapshot. This includes roots, configuration, ledger, "
@@ -223,7 +223,7 @@ COMMANDS = (
         "ACLs are enabled, the command needs a management token.\n\n"
         "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
         "tokens stay away. For a new cluster, use `caserver init -restore=FILE`.",
-        example="caserver snapshot restore -dry-run backup.snap",
+        example="caserver restore -dry-run backup.snap",
         flags=api_flags(Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING)),
         run=_restore,
     ),

@@ -53,13 +53,13 @@ def _text(document: Any) -> str:
 
 COMMANDS = (
     Command(
-        words="operator upgrade status",
+        words="upgrade",
         description="Show the release of each server and the cluster level. It also names the next step of an upgrade.",
         flags=api_flags(format_flag("table", "json")),
         run=_status,
     ),
     Command(
-        words="operator upgrade finish",
+        words="upgrade finish",
         description="Raise the cluster level after every server is upgraded. This enables the features of the new "
         "release. Afterwards no server can go back to the former release, so save a snapshot first.",
         flags=api_flags(format_flag("table", "json")),

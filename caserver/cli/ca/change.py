@@ -14,7 +14,7 @@ from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.follow import follow, holders_of, is_done
 from caserver.cli.ca.holders import say_now
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, escaped, format_flag, say, table
+from caserver.cli.output import as_json, complain, emit, escaped, format_flag, say, table
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.common.text import forms, untrusted_json
@@ -250,7 +250,7 @@ def _report(parsed: Parsed, answer: Answer, done: str, *, dry_run: bool) -> int:
     """Print a plan or what was done; return 1 if the change would be refused."""
     plan: dict[str, Any] = answer.json() if answer.body else {}  # Consul answers without a body
     if parsed.text("format") == "json":
-        say(as_json(plan))
+        emit(as_json(plan))
     elif plan.get("Faults"):
         say("This change would be refused:\n\n" + "\n".join(plan["Faults"]))
     else:
@@ -331,46 +331,46 @@ _FORCE_FLAG = Flag(
 
 COMMANDS = (
     Command(
-        words="connect ca set-config",
+        words="config replace",
         description="Replace the CA configuration. Settings that the file omits return to their defaults; root and "
         "secrets stay. If the file contains the ModifyIndex that get-config printed, the change is refused when "
         "somebody else has changed the configuration since then.",
-        example="caserver connect ca set-config -config-file=ca.json",
+        example="caserver config replace -config-file=ca.json",
         flags=api_flags(_FILE, _FORCE_FLAG, DRY_RUN, _FORMAT),
         run=_set_config,
     ),
     Command(
-        words="connect ca plan",
+        words="config plan",
         description="Show what set-config would do. Nothing changes.",
-        example="caserver connect ca plan -config-file=ca.json",
+        example="caserver config plan -config-file=ca.json",
         flags=api_flags(_FILE, _FORCE_FLAG, _FORMAT),
         run=_plan,
     ),
     Command(
-        words="connect ca update",
+        words="config set",
         usage="[options] <key>=<value>...",
         arguments=Kind.CONTENT,
         description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
         "default. A dot reaches into a table: AuthMethod.Params.secret_id=@FILE. Provider=NAME moves the CA to that "
         "provider, and keeps the settings that all providers share. The change is refused if somebody else changes the "
         "configuration at the same time.",
-        example="caserver connect ca update LeafCertTTL=24h",
+        example="caserver config set LeafCertTTL=24h",
         flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
         run=_update,
     ),
     Command(
-        words="connect ca rotate",
+        words="rotate",
         description="Replace the root by a new one with the same settings. A root of your own is replaced by a generated "
         "one. With Vault, the new default issuer at RootPKIPath becomes the root.",
-        example="caserver connect ca rotate -dry-run",
+        example="caserver rotate -dry-run",
         flags=api_flags(DRY_RUN, _WAIT, _FORCE_FLAG, _FORMAT),
         run=_rotate,
     ),
     Command(
-        words="connect ca csr",
+        words="roots csr",
         description="Print the CSR for an intermediate below your company's root. Its key stays sealed in the cluster, or in the HSM. The "
         "CSR stays the same until install-chain has used it.",
-        example="caserver connect ca csr > mesh.csr",
+        example="caserver roots csr > mesh.csr",
         flags=api_flags(
             Flag("discard", "Erase the key instead; a certificate for it becomes useless.", takes=Takes.NOTHING),
             Flag(
@@ -384,47 +384,47 @@ COMMANDS = (
         run=_csr,
     ),
     Command(
-        words="connect ca install-chain",
+        words="roots install-chain",
         usage="[options] <file>...",
         arguments=Kind.READ,
         description="Sign leaves with the intermediate that your company has made of the CSR. The files also hold every CA "
         "above it and the root, in any order, as PEM, DER or PKCS#7. Below the same root, the trust bundle stays.",
-        example="caserver connect ca install-chain -dry-run mesh.crt company.crt",
+        example="caserver roots install-chain -dry-run mesh.crt company.crt",
         flags=api_flags(DRY_RUN, _FORCE_FLAG, _ALLOW_WITHDRAWN, _FORMAT),
         run=_install_chain,
     ),
     Command(
-        words="connect ca renew-intermediate",
+        words="roots renew-intermediate",
         description="Replace the intermediate in Vault below the same root.",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=partial(_change, verb="renew-intermediate", done="Intermediate renewed!"),
     ),
     Command(
-        words="connect ca undo",
+        words="rotate undo",
         description="Activate the former root again. Its key must be in the cluster or the HSM, so undo can leave Vault, but not return "
         "to it. Other settings stay. A second undo returns to the present root.",
-        example="caserver connect ca undo -dry-run",
+        example="caserver rotate undo -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=partial(_change, verb="undo", done="Returned to the former root!"),
     ),
     Command(
-        words="connect ca distrust",
+        words="roots distrust",
         usage="[options] [<root>]",
         arguments=Kind.TEXT,
         description="Erase the compromised key of a root. If it is the active root, as it is without an argument, a new "
         "root replaces it. Proxies trust the old root until you withdraw it.",
-        example="caserver connect ca distrust -dry-run",
+        example="caserver roots distrust -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=_distrust,
     ),
     Command(
-        words="connect ca withdraw",
+        words="roots withdraw",
         usage="[options] <root>",
         arguments=Kind.TEXT,
         description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
         "services break. Withdrawing your company's root, or a root that it has cross-signed, gives up the company's root "
         "until every intermediate that the cluster held below it has expired; -dry-run names the date.",
-        example="caserver connect ca withdraw -dry-run 5a:1f:09:b2",
+        example="caserver roots withdraw -dry-run 5a:1f:09:b2",
         flags=api_flags(DRY_RUN, _NOW, _FORMAT),
         run=_withdraw,
     ),

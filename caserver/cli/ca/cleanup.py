@@ -42,19 +42,19 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 COMMANDS = (
     Command(
-        words="connect ca cleanup list",
+        words="cleanups",
         description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds. "
         "It holds back a key that the newest backups need, and leaves everything that came with a backup to you.",
         flags=api_flags(format_flag("text", "json")),
         run=_list,
     ),
     Command(
-        words="connect ca cleanup forget",
+        words="cleanups forget",
         usage="[options] <id>",
         arguments=Kind.TEXT,
         description="Abandon a cleanup. Use this if the former provider is gone for good: the leader stops trying, and "
         "the command prints the leftovers.",
-        example="caserver connect ca cleanup forget 3-5a1f09b2",
+        example="caserver cleanups forget 3-5a1f09b2",
         flags=api_flags(),
         run=_forget,
     ),

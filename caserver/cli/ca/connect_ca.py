@@ -14,7 +14,7 @@ from urllib.parse import quote
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.out_files import output_file
-from caserver.cli.output import as_json, escaped, format_flag, left, say, server_now, show, table
+from caserver.cli.output import as_json, emit, escaped, format_flag, left, say, server_now, show, table
 from caserver.client import Answer
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
 from caserver.common.files import DRAFT, read_regular
@@ -38,7 +38,7 @@ FORCE = "ForceWithoutCrossSigning"
 def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = API(parsed, environ).get("Error querying CA configuration", CONFIGURATION)
     # Without ForceWithoutCrossSigning, like Consul's client: it is for one rotation, not for the next `set-config`.
-    say(as_json({key: document.get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
+    emit(as_json({key: document.get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
 
 
 def text_of(name: str, what: str, *, may_be_der: bool = False) -> str:
@@ -207,26 +207,26 @@ _CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placehol
 
 COMMANDS = (
     Command(
-        words="connect ca get-config",
+        words="config",
         description="Show the CA configuration. The output is valid input for set-config.",
-        example="caserver connect ca get-config > ca.json",
+        example="caserver config > ca.json",
         flags=api_flags(),
         run=_get_config,
     ),
     Command(
-        words="connect ca roots",
+        words="roots",
         description="Show the trust bundle. It contains every root certificate whose leaves may be in use.",
-        example="caserver connect ca roots -format=pem > roots.pem",
+        example="caserver roots -format=pem > roots.pem",
         flags=api_flags(_FORMAT),
         run=_roots,
     ),
     Command(
-        words="connect ca leaf",
+        words="cert",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Get the certificate and private key of a service.\n\n"
         "The files replace a former leaf and its key. Anything else there is renamed to FILE.kept-1, with a warning.",
-        example="caserver connect ca leaf -cert-out=web.crt -key-out=web.key web",
+        example="caserver cert -cert-out=web.crt -key-out=web.key web",
         flags=api_flags(
             _FORMAT,
             _CERT_OUT,
@@ -237,11 +237,11 @@ COMMANDS = (
         run=_leaf,
     ),
     Command(
-        words="connect ca sign",
+        words="sign",
         usage="[options] [FILE]",
         arguments=Kind.READ,
         description="Sign a certificate signing request. The private key stays where it was created.",
-        example="caserver connect ca sign -csr-file=web.csr -cert-out=web.crt",
+        example="caserver sign -csr-file=web.csr -cert-out=web.crt",
         flags=api_flags(
             Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file", kind=Kind.READ),
             Flag(

@@ -280,12 +280,12 @@ def _one_line(text: str) -> str:
 
 COMMANDS = (
     Command(
-        words="connect ca doctor",
+        words="doctor",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, it checks the whole "
         "CA: servers, provider, chains, clocks, expiry, and what the holders of leaves report. It also says how long a "
         "revocation would take. The exit code is 1 if something is wrong. Missing ACLs, HTTPS, "
         "backups or servers are warnings, which do not change it.",
-        example="caserver connect ca doctor -tls=payments.internal:8443",
+        example="caserver doctor -tls=payments.internal:8443",
         flags=api_flags(
             Flag(
                 "tls",

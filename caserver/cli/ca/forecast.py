@@ -33,7 +33,7 @@ def _shown(document: Any, now: datetime | None) -> str:
 
 COMMANDS = (
     Command(
-        words="connect ca forecast",
+        words="forecast",
         description="Show everything that expires: what caserver replaces by itself, and what you must replace until when.",
         flags=api_flags(format_flag("table", "json")),
         run=_forecast,

@@ -72,12 +72,12 @@ def _table(grants: Iterable[Any]) -> str:
 
 COMMANDS = (
     Command(
-        words="connect ca service set",
+        words="services set",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Grant names or a shorter lifetime to the leaves of a service. Fields without a flag stay as they are. "
-        "For the names of one machine, use `caserver acl host update`.",
-        example="caserver connect ca service set db -dns=db.example.org -ttl=15m",
+        "For the names of one machine, use `caserver hosts update`.",
+        example="caserver services set db -dns=db.example.org -ttl=15m",
         flags=api_flags(
             *name_flags(),
             Flag(
@@ -92,27 +92,27 @@ COMMANDS = (
         run=_set,
     ),
     Command(
-        words="connect ca service delete",
+        words="services unset",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Take the granted names and lifetime from a service. It still gets leaves.",
-        example="caserver connect ca service delete db",
+        example="caserver services unset db",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=_delete,
     ),
     Command(
-        words="connect ca service list",
+        words="services grants",
         description="List the services that have names or a lifetime of their own.",
         flags=api_flags(_FORMAT),
         run=_list,
     ),
     Command(
-        words="connect ca renew",
+        words="services renew",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Make the holders of a service take new keys. The former leaves stay valid until they expire; after a "
-        "theft, use `caserver connect ca revoke`.",
-        example="caserver connect ca renew web",
+        "theft, use `caserver revoke`.",
+        example="caserver services renew web",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=_renew,
     ),

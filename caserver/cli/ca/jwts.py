@@ -85,12 +85,12 @@ def _text(issuer: Any) -> str:
 
 COMMANDS = (
     Command(
-        words="connect ca jwt",
+        words="jwt",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Print a JWT-SVID of a service. It needs the permission of a leaf. Whoever has the token can use it "
         "until it expires.",
-        example="caserver connect ca jwt -audience=billing web",
+        example="caserver jwt -audience=billing web",
         flags=api_flags(
             Flag(
                 "audience",
@@ -110,10 +110,10 @@ COMMANDS = (
         run=_token,
     ),
     Command(
-        words="connect ca jwt-issuer enable",
+        words="jwt-issuer enable",
         description="Turn JWT-SVIDs on, or change their settings. Settings without a flag stay as they are. The signing key "
         "is sealed on the servers; it is never in Vault or an HSM.",
-        example="caserver connect ca jwt-issuer enable -url=https://id.example.org",
+        example="caserver jwt-issuer enable -url=https://id.example.org",
         flags=api_flags(
             Flag(
                 "url",
@@ -139,20 +139,20 @@ COMMANDS = (
         run=_enable,
     ),
     Command(
-        words="connect ca jwt-issuer disable",
+        words="jwt-issuer disable",
         description="Turn JWT-SVIDs off. This erases keys and settings, and so ends all tokens.",
         flags=api_flags(_FORMAT),
         run=_disable,
     ),
     Command(
-        words="connect ca jwt-issuer rotate",
+        words="jwt-issuer rotate",
         description="Let the next key sign now. Tokens of the former key stay valid, so after a theft use "
-        "`caserver connect ca revoke -all`.",
+        "`caserver revoke -all`.",
         flags=api_flags(Flag("force", "Rotate even if verifiers may lack the next key.", Takes.NOTHING), _FORMAT),
         run=_rotate,
     ),
     Command(
-        words="connect ca jwt-issuer status",
+        words="jwt-issuer",
         description="Show the settings and the keys of JWT-SVIDs.",
         flags=api_flags(_FORMAT),
         run=_status,

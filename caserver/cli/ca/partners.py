@@ -11,7 +11,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.partner_sources import source_lines
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, format_flag, say, show, table, warn
+from caserver.cli.output import as_json, emit, format_flag, say, show, table, warn
 
 _PARTNERS = "/v1/connect/ca/partners"
 _FORMAT = format_flag("text", "json")
@@ -40,7 +40,7 @@ def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    say(as_json(API(parsed, environ).get("Error reading the bundle", "/.well-known/spiffe-bundle")))
+    emit(as_json(API(parsed, environ).get("Error reading the bundle", "/.well-known/spiffe-bundle")))
 
 
 def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -145,7 +145,7 @@ _SERVICE = Flag(
 
 COMMANDS = (
     Command(
-        words="connect ca partner string",
+        words="partners string",
         description="Print the string with which another caserver adds this cluster as a partner. It has no secret.",
         flags=api_flags(
             Flag(
@@ -159,18 +159,18 @@ COMMANDS = (
         run=_string,
     ),
     Command(
-        words="connect ca partner export",
+        words="partners export",
         description="Print the SPIFFE bundle of this cluster, for a partner that takes it from a file.",
         flags=api_flags(),
         run=_export,
     ),
     Command(
-        words="connect ca partner add",
+        words="partners add",
         usage="[options] [<partner string> | @<file>]",
         arguments=Kind.CONTENT,
         description="Let some services accept the identities of another trust domain. Give the string of another caserver, "
         "or the flags of a SPIFFE bundle endpoint or a file. Whoever can change these decides whom the services accept.",
-        example="caserver connect ca partner add -service=web @eu.partner",
+        example="caserver partners add -service=web @eu.partner",
         flags=api_flags(
             _SERVICE,
             Flag(
@@ -205,25 +205,25 @@ COMMANDS = (
         run=_add,
     ),
     Command(
-        words="connect ca partner set",
+        words="partners set",
         usage="[options] <trust domain>",
         arguments=Kind.TRUST_DOMAIN,
         description="Name the services that get the bundle of a partner. They replace the former ones.",
-        example="caserver connect ca partner set -service=web -service=api eu.example.org",
+        example="caserver partners set -service=web -service=api eu.example.org",
         flags=api_flags(_SERVICE, _FORMAT),
         run=_set,
     ),
     Command(
-        words="connect ca partner remove",
+        words="partners remove",
         usage="[options] <trust domain>",
         arguments=Kind.TRUST_DOMAIN,
         description="Remove a partner, so that all services refuse its identities. A restore does not bring it back.",
-        example="caserver connect ca partner remove eu.example.org",
+        example="caserver partners remove eu.example.org",
         flags=api_flags(_FORMAT),
         run=_remove,
     ),
     Command(
-        words="connect ca partner list",
+        words="partners",
         description="List the partners: their services, the last fetch, and whether they have this cluster's bundle. "
         "Addresses and fingerprints follow; a partner finds the same ones under `This cluster` in its own list.",
         flags=api_flags(_FORMAT),

@@ -272,14 +272,14 @@ def _warnings(report: Report) -> list[str]:
 
 COMMANDS = (
     Command(
-        words="connect ca revoke",
+        words="revoke",
         description="End the leaves of a stolen host, token or key. The command deletes the host or token, rotates the root, "
         "and withdraws the old roots. It takes each step when the holders have confirmed the former one, and names those "
         "that fail. Repeat it after a repair or an interruption. "
         "For several hosts or tokens, delete the others first: one revocation ends all their leaves.\n\n"
         "It cannot end open connections, or reach programs that do not reload their roots. Below your company's root or "
         "with Vault, it stops new leaves, and says when the stolen ones expire. The exit code is 1 while it is unfinished.",
-        example="caserver connect ca revoke -host=web-1",
+        example="caserver revoke -host=web-1",
         flags=api_flags(
             Flag("host", "Name or ID of a stolen host.", takes=Takes.ONE, placeholder="name", kind=Kind.WORD),
             Flag(

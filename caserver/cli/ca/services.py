@@ -38,21 +38,21 @@ def _denied(document: Mapping[str, Any], *, planned: bool) -> str:
 
 COMMANDS = (
     Command(
-        words="connect ca deny",
+        words="services deny",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Deny a service new leaves. Every server deletes the keys of the service from its cache. Leaves that "
         "the service has stay valid until they expire.",
-        example="caserver connect ca deny old-web",
+        example="caserver services deny old-web",
         flags=api_flags(DRY_RUN, format_flag("text", "json")),
         run=_deny,
     ),
     Command(
-        words="connect ca allow",
+        words="services allow",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
         description="Allow a denied service new leaves again.",
-        example="caserver connect ca allow old-web",
+        example="caserver services allow old-web",
         flags=api_flags(DRY_RUN, format_flag("text", "json")),
         run=_allow,
     ),

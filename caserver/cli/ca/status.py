@@ -14,7 +14,7 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
 from caserver.cli.ca.notices import problems_of_leader
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
-from caserver.cli.output import complain, escaped, format_flag, left, say, server_now, show, table, warn
+from caserver.cli.output import complain, emit, escaped, format_flag, left, say, server_now, show, table, warn
 from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -57,7 +57,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
         index, is_lost = answer.headers["X-Consul-Index"], False
         document, now = answer.json(), server_now(answer.headers)
         if as_json:
-            say(json.dumps(document))
+            emit(json.dumps(document))
         elif sys.stdout.isatty():
             shown = _redraw(shown, status_text(escaped(document), now))
         elif (line := status_line(escaped(document))) != shown:
@@ -237,9 +237,9 @@ _FORMAT = format_flag("table", "json")
 
 COMMANDS = (
     Command(
-        words="connect ca status",
+        words="status",
         description="Show the roots, the leaves that depend on them, holders that fail, and the progress of a rotation.",
-        example="caserver connect ca status -watch",
+        example="caserver status -watch",
         flags=api_flags(
             Flag("watch", "Show changes as they happen, until interrupted.", takes=Takes.NOTHING),
             _FORMAT,
@@ -247,10 +247,10 @@ COMMANDS = (
         run=_status,
     ),
     Command(
-        words="connect ca leaves",
+        words="services",
         description="List the services with live leaves, and the holders that fail or are behind, each with its reason. "
         "Root and times are those of the newest leaf of a service, or of an old one that may be in use.",
-        example="caserver connect ca leaves -expires-within=2h",
+        example="caserver services -expires-within=2h",
         flags=api_flags(
             Flag("search", "Only services whose name contains this text.", placeholder="text", kind=Kind.TEXT),
             Flag(

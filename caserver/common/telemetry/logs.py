@@ -21,6 +21,7 @@ from typing import Any, TextIO
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
+from caserver.commands import with_short_names
 from caserver.common.environment import Clock
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.common.text.quoting import printable
@@ -139,6 +140,8 @@ def _guarded(value: Any, hidden: tuple[str, ...]) -> Any:
 def _guarded_text(text: str, hidden: tuple[str, ...]) -> str:
     for secret in hidden:
         text = text.replace(secret, REDACTED)
+    if "caserver " in text:  # a remedy; the API has the same text with the released spelling
+        text = with_short_names(text)
     return _PRIVATE_KEY.sub(REDACTED, text) if "PRIVATE KEY-----" in text else text
 
 

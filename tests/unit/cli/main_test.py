@@ -3,6 +3,9 @@ from __future__ import annotations
 import pytest
 
 from caserver.cli import GROUPS, VERBS, main
+from caserver.commands import ROWS
+
+NAMES = [row.name for row in ROWS]
 
 
 def test_version(capsys: pytest.CaptureFixture[str]) -> None:
@@ -43,18 +46,20 @@ def test_the_overview_fits_on_a_screen_and_leads_to_every_command(capsys: pytest
     assert main([], {}) == 127
     assert capsys.readouterr() == ("", overview)
     assert len(overview.splitlines()) <= 30
-    assert all(f"    {words} " in overview for words in ("agent", "connect ca leaf", "acl", "operator"))
+    assert all(f"    {words} " in overview for words in ("server", "cert", "tokens", "cluster"))
     assert "`caserver help commands`" in overview
 
     assert main(["help", "commands"], {}) == 0
-    assert [line.strip().partition("  ")[0] for line in capsys.readouterr().out.splitlines()] == sorted(VERBS)
+    assert [line.strip().partition("  ")[0] for line in capsys.readouterr().out.splitlines()] == sorted(NAMES)
 
 
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
         (["snapshto", "save"], 127, '"snapshto" is not a command; did you mean "caserver snapshot"?'),
-        (["doctor"], 127, '"doctor" is not a command; did you mean "caserver connect ca doctor"?'),
+        (["withdraw"], 127, '"withdraw" is not a command; did you mean "caserver roots withdraw"?'),
+        (["servers"], 127, '"servers" is not a command; did you mean "caserver cluster"?'),
+        (["hosts", "delte"], 1, '"delte" is not a command; did you mean "caserver hosts delete"?'),
         (["operator", "add-peer"], 1, '"add-peer" is not a command; did you mean "caserver operator raft add-peer"?'),
         (["connect", "cas"], 1, '"cas" is not a command; did you mean "caserver connect ca"?'),
         (["acl", "token", "lst", "-h"], 1, '"lst" is not a command; did you mean "caserver acl token list"?'),

@@ -1,0 +1,117 @@
+"""The table of all commands: the name of each, its released spelling, and the module of ``cli`` that implements it.
+
+Messages of the API and of the Python client name commands in the released spelling. Programs match on these texts, and the
+command line of every release can run that spelling. ``with_short_names`` translates a message just before a person reads it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import cache
+from typing import NamedTuple
+
+
+class Row(NamedTuple):
+    """One command."""
+
+    name: str
+    released: str  # equal to the name if the command was never renamed; empty if no release had it
+    module: str  # below ``caserver.cli``; its ``COMMANDS`` has a command with this name
+
+
+def _kept(module: str, *names: str) -> list[Row]:
+    return [Row(name, name, module) for name in names]
+
+
+def _family(noun: str, released: str, module: str, verbs: str) -> list[Row]:
+    """Return commands whose last word has stayed. The noun alone lists or shows."""
+    return [
+        Row(noun if verb in ("list", "status") else f"{noun} {verb}", f"{released} {verb}", module)
+        for verb in verbs.split()
+    ]
+
+
+ROWS = (
+    # Set up and run
+    *_kept("init", "init"),
+    *_kept("install", "install"),
+    *_kept("uninstall", "uninstall"),
+    Row("server", "agent", "agent"),
+    *_kept("agent", "validate", "keygen", "reload", "version"),
+    *_kept("workload", "workload"),
+    *_kept("signer", "signer"),
+    *_kept("help", "help"),
+    *_kept("completion", "completion"),
+    # Look
+    Row("status", "connect ca status", "ca.status"),
+    Row("doctor", "connect ca doctor", "ca.doctor"),
+    Row("forecast", "connect ca forecast", "ca.forecast"),
+    Row("review", "operator review", "review"),
+    *_kept("audit", "audit verify"),
+    # Leaves and JWT-SVIDs
+    Row("cert", "connect ca leaf", "ca.connect_ca"),
+    Row("sign", "connect ca sign", "ca.connect_ca"),
+    Row("jwt", "connect ca jwt", "ca.jwts"),
+    *_family("jwt-issuer", "connect ca jwt-issuer", "ca.jwts", "status enable disable rotate"),
+    # Roots and the settings of the CA
+    Row("roots", "connect ca roots", "ca.connect_ca"),
+    *_family("roots", "connect ca", "ca.change", "csr install-chain renew-intermediate distrust withdraw"),
+    Row("rotate", "connect ca rotate", "ca.change"),
+    Row("rotate undo", "connect ca undo", "ca.change"),
+    Row("revoke", "connect ca revoke", "ca.revoke"),
+    Row("config", "connect ca get-config", "ca.connect_ca"),
+    Row("config set", "connect ca update", "ca.change"),
+    Row("config replace", "connect ca set-config", "ca.change"),
+    Row("config plan", "connect ca plan", "ca.change"),
+    *_family("cleanups", "connect ca cleanup", "ca.cleanup", "list forget"),
+    # Hosts, services and partners
+    Row("invite", "acl join-token create", "hosts"),
+    *_family("hosts", "acl host", "hosts", "list update delete prune"),
+    Row("services", "connect ca leaves", "ca.status"),
+    Row("services grants", "connect ca service list", "ca.grants"),
+    Row("services set", "connect ca service set", "ca.grants"),
+    Row("services unset", "connect ca service delete", "ca.grants"),
+    Row("services renew", "connect ca renew", "ca.grants"),
+    *_family("services", "connect ca", "ca.services", "deny allow"),
+    *_family("partners", "connect ca partner", "ca.partners", "list string add set remove export"),
+    # Access
+    *_kept("acl", "acl bootstrap", "acl enable", "acl disable"),
+    *_family("tokens", "acl token", "acl", "list create read update clone delete"),
+    *_family("tokens", "acl token", "access_repair", "replace delete-logins"),
+    *_family("policies", "acl policy", "acl", "list create read update delete"),
+    *_family("auth-methods", "acl auth-method", "login", "list create read update delete"),
+    *_family("binding-rules", "acl binding-rule", "login", "list create read update delete"),
+    *_kept("login", "login", "logout"),
+    # Servers and their data
+    Row("backup", "snapshot save", "snapshot"),
+    Row("backup inspect", "snapshot inspect", "snapshot"),
+    Row("restore", "snapshot restore", "snapshot"),
+    Row("cluster", "operator raft list-peers", "operator"),
+    Row("cluster add", "operator raft add-peer", "operator"),
+    Row("cluster remove", "operator raft remove-peer", "operator"),
+    Row("cluster transfer-leader", "operator raft transfer-leader", "operator"),
+    Row("cluster limits", "operator autopilot get-config", "operator"),
+    Row("cluster https-ca", "operator keyring https-ca", "operator"),
+    Row("secret", "operator keyring status", "operator"),
+    *_family("secret", "operator keyring", "secret_change", "change set"),
+    *_family("upgrade", "operator upgrade", "upgrade", "status finish"),
+    *_family("recover", "operator recover", "recover", "export import"),
+    Row("migrate", "operator migrate", "migrate"),
+    *_kept("nodes", "members", "info"),
+)
+# Released spelling -> name, for the commands that have both.
+RENAMED: Mapping[str, str] = {row.released: row.name for row in ROWS if row.released not in ("", row.name)}
+
+
+def with_short_names(text: str) -> str:
+    """Return a message with each released spelling of a command replaced by its name."""
+    return _spellings().sub(lambda found: f"caserver {RENAMED[found[1] or found[2]]}", text)
+
+
+@cache
+def _spellings() -> re.Pattern[str]:
+    """Match a released spelling after "caserver", or alone where its words cannot be ordinary English."""
+    longest_first = sorted(RENAMED, key=len, reverse=True)
+    alone = (each for each in longest_first if each.count(" ") > 1)
+    return re.compile(rf"(?<![\w-])(?:caserver ({'|'.join(longest_first)})|({'|'.join(alone)}))(?![\w-])")
