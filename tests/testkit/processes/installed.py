@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.testkit.builders.web_certs import WebCA
-from tests.testkit.manual import blocks
+from tests.testkit.manual import blocks, compare
 from tests.testkit.processes.cluster import (
     ENDS_WITHIN,
     ROOT,
@@ -57,8 +57,13 @@ class Terminal:
     def adapt(self, command: str) -> str:
         return _ABSOLUTE.sub(f"{self.root}/", re.sub(r"( -g|chown) (caserver|prometheus) ", r"\1 root ", command))
 
-    def type(self, *commands: str, fails: bool | None = False, within: float = ENDS_WITHIN, **values: str) -> str:
-        """Type commands, with ``values`` for their placeholders. Return the output; fail if a command does."""
+    def type(
+        self, *commands: str, fails: bool | None = False, within: float = ENDS_WITHIN, varying: str = "", **values: str
+    ) -> str:
+        """Type commands, with ``values`` for their placeholders. Return the output.
+
+        Fail if a command does, or if the manual shows another output.
+        """
         printed = ""
         for template in commands:
             command = re.sub(r"\b[A-Z_]+\b", lambda word: values.get(word[0], word[0]), template)
@@ -66,7 +71,8 @@ class Terminal:
             if "systemctl" in command or command.startswith("caserver install"):
                 self._systemctl(command)
             else:
-                printed += self.run(command, fails=fails, within=within)
+                compare(template, own := self.run(command, fails=fails, within=within), varying=varying)
+                printed += own
         return printed
 
     def run(self, command: str, *, fails: bool | None = False, within: float = ENDS_WITHIN) -> str:
