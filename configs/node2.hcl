@@ -6,7 +6,7 @@ data_dir   = "/var/lib/caserver"
 # One secret for all servers, from `caserver keygen`. With deploy/caserver.service leave this line out.
 # cluster_secret_file = "/etc/caserver/cluster_secret"
 
-# The first servers of a new cluster, the same on each. Later, `caserver operator raft add-peer` changes the list.
+# The first servers of a new cluster, the same on each. Later, `caserver cluster add` changes the list.
 peer "ca1" {
   address = "10.0.0.1"
 }
@@ -35,7 +35,7 @@ tls { auto = true }
 connect {
   enabled = true
 
-  # Seeds the CA of a new cluster. Change it later with `caserver connect ca update`.
+  # Seeds the CA of a new cluster. Change it later with `caserver config set`.
   ca_config {
     leaf_cert_ttl = "72h"
 

@@ -1,6 +1,6 @@
 # A single server with a Unix socket for clients on this machine, and HTTPS for others once you add certificates:
-# caserver agent -config-file=configs/socket.hcl
-# CONSUL_HTTP_ADDR=unix:///var/lib/caserver/http.sock caserver connect ca roots
+# caserver server -config-file=configs/socket.hcl
+# CASERVER_HTTP_ADDR=unix:///var/lib/caserver/http.sock caserver roots
 data_dir = "/var/lib/caserver"
 
 addresses {

@@ -1,4 +1,4 @@
-# A single server whose CA keys live in Vault or OpenBao: caserver agent -config-file=configs/vault.hcl
+# A single server whose CA keys live in Vault or OpenBao: caserver server -config-file=configs/vault.hcl
 # The token comes from the file vault-token in file_dir; its policy is deploy/vault/policy-managed.hcl. (This
 # example uses /etc, which exists everywhere. Use a directory of its own.)
 data_dir = "/var/lib/caserver"

@@ -1,7 +1,7 @@
 # The workload agent of one host: caserver workload -config-file=/etc/caserver/workload.hcl
 
 # The join string names the servers and the CA of their HTTPS certificates. Only the first start needs it:
-#   caserver acl join-token create -service=web -service=payments -out=join
+#   caserver invite -service=web -service=payments -out=join
 join_file = "/etc/caserver/join"
 
 # Lets the agent continue with its servers and its certificates after a reboot. It holds private keys.

@@ -1,5 +1,5 @@
 # Blocks for /etc/caserver/workload.hcl. Copy those of the examples that you use.
-# The first start needs the join string: caserver acl join-token create -service=web -out=join
+# The first start needs the join string: caserver invite -service=web -out=join
 join_file = "/etc/caserver/join"
 state_dir = "/var/lib/caserver-workload"
 socket    = "/run/caserver/workload.sock"
