@@ -9,8 +9,9 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TextIO
 
+from caserver.cli.colour import padded, plain, rendered
 from caserver.cli.flags import Flag, Parsed
 from caserver.cli.style import respelled
 from caserver.common.text.quoting import printable, printable_lines
@@ -31,12 +32,16 @@ def say(text: str) -> None:
 
 def emit(text: str) -> None:
     """Print data to standard output, ending the line. Unlike in a message, every word stays as it is."""
-    sys.stdout.write(printable_lines(text.removesuffix("\n") + "\n"))
+    _write(text, sys.stdout)
 
 
 def complain(text: str) -> None:
     """Print to standard error, ending the line."""
-    sys.stderr.write(printable_lines(respelled(text, sys.stderr).removesuffix("\n") + "\n"))
+    _write(respelled(text, sys.stderr), sys.stderr)
+
+
+def _write(text: str, stream: TextIO) -> None:
+    stream.write(rendered(printable_lines(text.removesuffix("\n") + "\n"), stream))
 
 
 def warn(warnings: list[str]) -> None:
@@ -80,8 +85,8 @@ def as_json(document: Any, indent: str = "    ") -> str:
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Return rows with aligned columns, two spaces apart, as Consul prints them."""
     rows = [[printable(cell) for cell in row] for row in rows]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-    lines = ("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows)
+    widths = [max(len(plain(row[column])) for row in rows) for column in range(len(rows[0]))]
+    lines = ("  ".join(padded(cell, width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"
 
 

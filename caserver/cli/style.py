@@ -41,6 +41,18 @@ def is_released() -> bool:
     return _STYLE.get().is_released
 
 
+def uses_names() -> bool:
+    """Return whether the user has typed the short name of the command."""
+    return _STYLE.get().uses_names
+
+
+def is_interactive(stream: TextIO) -> bool:
+    """Return whether the command may write colours to ``stream``, and redraw its lines."""
+    style = _STYLE.get()
+    is_refused = style.environ.get("NO_COLOR") or style.environ.get("TERM") == "dumb"
+    return style.uses_names and not is_refused and stream.isatty()
+
+
 def respelled(message: str, stream: TextIO) -> str:
     """Return a message for ``stream``, with the commands and variables that fit the spelling of the running command."""
     style = _STYLE.get()
