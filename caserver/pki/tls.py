@@ -1,6 +1,8 @@
 """Create TLS contexts. Only this module does, so it sets the minimum version and the ciphers for the whole program.
 
 The ssl module loads keys only from paths. They go into an anonymous file in memory, so no private key is written to a disk.
+
+Every command over HTTPS loads this module. So only the functions that read certificates load the library for that.
 """
 
 from __future__ import annotations
@@ -9,14 +11,9 @@ import os
 import ssl
 from collections.abc import Iterable
 
-from cryptography import x509
-
 from caserver.common.memory_file import file_in_memory
 from caserver.common.text import forms, pem
 from caserver.common.text.fields import Secret
-from caserver.pki.certificates import uri_sans
-from caserver.pki.spiffe import domain_of
-from caserver.pki.x509_svid import svid_id
 
 TLS13 = ssl.TLSVersion.TLSv1_3
 TLS12 = ssl.TLSVersion.TLSv1_2
@@ -113,6 +110,7 @@ def probing_context(cert_chain_pem: str, key_pem: Secret | None) -> ssl.SSLConte
 
 def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
     """Create a context for an event loop that accepts only the server with this X509-SVID, under any host name."""
+    from caserver.pki.x509_svid import svid_id  # noqa: PLC0415 - loads slowly
 
     class Checked(ssl.SSLObject):
         def do_handshake(self) -> None:
@@ -131,6 +129,8 @@ def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
 
 def _folded(spiffe_id: str) -> tuple[str | None, list[str]]:
     """Return trust domain and path. Only the path depends on case."""
+    from caserver.pki.spiffe import domain_of  # noqa: PLC0415 - as above
+
     return domain_of(spiffe_id), spiffe_id.split("/", 3)[3:]
 
 
@@ -178,6 +178,10 @@ def _load_identity(context: ssl.SSLContext, cert_chain_pem: str, key_pem: Secret
 
 def peer_uri(connection: ssl.SSLObject | ssl.SSLSocket) -> str | None:
     """Return the URI in the certificate of the peer; None without a certificate, or if it has not exactly one URI."""
+    from cryptography import x509  # noqa: PLC0415 - as above
+
+    from caserver.pki.certificates import uri_sans  # noqa: PLC0415
+
     der = connection.getpeercert(binary_form=True)
     try:
         uris = () if der is None else uri_sans(x509.load_der_x509_certificate(der))

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 from scripts.benchmarks import (
+    commands,
     commit,
     compare,
     fleet,
@@ -30,11 +31,11 @@ from scripts.benchmarks import (
 def parse() -> argparse.Namespace:
     """Parse the command line; each benchmark is a subcommand."""
     parser = argparse.ArgumentParser(prog="scripts/bench", description=__doc__)
-    commands = parser.add_subparsers(metavar="BENCHMARK", required=True)
+    benchmarks = parser.add_subparsers(metavar="BENCHMARK", required=True)
 
     def add(name: str, module: ModuleType, *, seconds: int = 0) -> argparse.ArgumentParser:
         text = module.__doc__ or ""
-        command = commands.add_parser(
+        command = benchmarks.add_parser(
             name, help=text.partition("\n")[0], description=text, formatter_class=argparse.RawDescriptionHelpFormatter
         )
         if seconds:
@@ -49,6 +50,7 @@ def parse() -> argparse.Namespace:
     waiters_options = add("waiters", waiters)
     waiters_options.add_argument("--clients", type=int, default=10_000, help="default 10000")
     add("start", start)
+    add("commands", commands).add_argument("--rounds", type=int, default=21, help="default 21")
     add("overload", overload, seconds=30)
     add("commit", commit, seconds=5)
     add("peers", peers, seconds=2)

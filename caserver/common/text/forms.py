@@ -13,9 +13,7 @@ import re
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
-
-from msgspec import Struct
+from typing import Any, NamedTuple
 
 from caserver.common.text import pem, untrusted_json
 
@@ -89,7 +87,7 @@ class WrongForm(ValueError):
         self.cause, self.remedy = cause, remedy
 
 
-class Section(Struct, frozen=True):
+class Section(NamedTuple):
     """The part of an input that belongs to one trust domain."""
 
     domain: str = ""  # in lower case; empty if the input does not say

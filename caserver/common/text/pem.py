@@ -9,8 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container
 from itertools import pairwise
-
-from msgspec import Struct
+from typing import NamedTuple
 
 from caserver.common.text.quoting import first_few
 
@@ -35,14 +34,16 @@ _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
 
 
-class Block(Struct, frozen=True):
+class Block(NamedTuple):
     """One PEM block."""
 
     label: str
     body: str  # base64, after the headers of an encrypted key
     is_whole: bool = True  # with its END line
 
-    __repr__ = object.__repr__  # hides a key
+    def __repr__(self) -> str:
+        """Hide the body, which may be a key."""
+        return f"Block({self.label!r})"
 
     @property
     def pem(self) -> str:

@@ -5,7 +5,6 @@ People also give a secret in place of the path of its file. ``checked_path`` ref
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 import shlex
@@ -228,4 +227,6 @@ def _certificates(path: Path, text: str) -> str:
 
 @lru_cache(maxsize=64)  # clients read their files for each call
 def _warn_once(path: Path, warning: str) -> None:
+    import logging  # noqa: PLC0415 - loads slowly, and most files need no warning
+
     logging.getLogger("caserver").warning("%s: %s", printable(str(path)), warning)
