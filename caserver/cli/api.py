@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from caserver.cli.failover import NO_LEADER, Failover
+from caserver.cli.failover import NO_LEADER, Failover, OneServer
 from caserver.cli.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, warn
 from caserver.cli.style import is_released
@@ -83,7 +83,7 @@ class API:
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
         warn([*_ignored_tls(parsed, settings), *ignored_tokens])
         others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
-        self.client = Failover(settings, others, complete) if others else Client(complete(settings))
+        self.client = Failover(settings, others, complete) if others else OneServer(complete(settings))
         self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
         self._stale = {"stale": ""} if parsed.switch("stale") else {}
 

@@ -1,4 +1,4 @@
-"""The client of commands that know several servers: it goes on at the next one when a server fails.
+"""The clients of commands. With several servers, a command goes on at the next one when a server fails.
 
 Every attempt of a write has the same ``Idempotency-Key``. A write that a server may have received goes to the next one only
 if it cannot act twice.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from caserver.cli.output import complain
 from caserver.client.client import (
@@ -24,6 +24,9 @@ from caserver.client.client import (
 )
 from caserver.common.text.quoting import without_password
 
+if TYPE_CHECKING:
+    from caserver.client.connection import Kept
+
 NO_LEADER = "No cluster leader"
 _UNKNOWN = "outcome unknown"
 _KEYS_LEVEL = 3  # from this cluster level on, every server knows the key of a write in _REPEATABLE
@@ -37,6 +40,37 @@ _REPEATABLE = (
 )
 
 
+class OneServer(Client):
+    """Calls one server, and keeps the connection of a read for the next read. Not for several threads.
+
+    A request on a kept connection may be sent twice, so each write gets a new connection.
+    """
+
+    def __init__(self, settings: ClientSettings, reads: Kept | None = None) -> None:
+        super().__init__(settings)
+        self._reads = reads or _kept()
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        *,
+        query: Mapping[str, str] | None = None,
+        body: bytes | BinaryIO | None = None,
+        into: BinaryIO | None = None,
+        idempotency_key: str = "",
+    ) -> Answer:
+        """Like ``Client.call``."""
+        self._kept = self._reads if method == "GET" else None
+        return super().call(method, path, query=query, body=body, into=into, idempotency_key=idempotency_key)
+
+
+def _kept() -> Kept:
+    from caserver.client.connection import Kept  # noqa: PLC0415 - loads slowly, and `server` never calls the API
+
+    return Kept()
+
+
 class Failover(Client):
     """Calls the server that has answered last, and after a failure each other one. Not for several threads."""
 
@@ -47,6 +81,7 @@ class Failover(Client):
         super().__init__(settings)
         self._servers = [settings, *(replace(settings, address=each) for each in others)]
         self._complete = complete
+        self._reads = _kept()
         for each in self._servers:
             Client(each)
 
@@ -65,7 +100,7 @@ class Failover(Client):
         unsettled: ClientError | None = None  # of a write that may have taken effect
         for server in tuple(self._servers):
             try:
-                client = Client(self._complete(server))
+                client = OneServer(self._complete(server), self._reads)
                 if unsettled is not None and not _knows_keys(client):
                     break
                 answer = client.call(method, path, query=query, body=body, into=into, idempotency_key=key)

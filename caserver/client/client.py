@@ -174,7 +174,7 @@ class Client:
     def __init__(self, settings: ClientSettings) -> None:
         """ClientError if the address or the token is invalid."""
         self._settings = settings
-        self._kept: Kept | None = None  # set by ``Servers``; then calls reuse connections, and may be sent twice
+        self._kept: Kept | None = None  # with it, calls reuse connections, and may be sent twice
         self._on_sign: Callable[[str], object] | None = None  # set by ``Servers``; gets the date of each sign of life
         if settings.token is not None and not _TOKEN.fullmatch(settings.token.reveal()):
             raise ClientError(

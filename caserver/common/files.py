@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
-import logging
 import os
 import stat
 from collections.abc import Callable, Iterator
@@ -24,7 +23,11 @@ KEPT = ".kept-"  # and a number end the name of a file that was set aside
 IsOwn = Callable[[bytes], bool]  # whether a file with this content may be replaced; it gets the first MiB
 Tell = Callable[[str], object]  # passes a warning on to the operator
 
-_log = logging.getLogger("caserver.files")
+
+def _log_warning(text: str) -> None:
+    import logging  # noqa: PLC0415 - loads slowly, and commands print their warnings themselves
+
+    logging.getLogger("caserver.files").warning(text)
 
 
 def read_regular(path: Path, *, own: bool = False) -> bytes:
@@ -36,7 +39,7 @@ def read_regular(path: Path, *, own: bool = False) -> bytes:
         return file.read(min(found.st_size, _OWN_SIZE_MAX if own else _SIZE_MAX))
 
 
-def set_aside(path: Path, tell: Tell = _log.warning, *, name: str = "") -> None:
+def set_aside(path: Path, tell: Tell = _log_warning, *, name: str = "") -> None:
     """Rename a file, link or directory to an unused name beside it, and say so. Its owner and mode stay.
 
     ``name`` is the name by which the operator knows it, if that is another one.
@@ -56,7 +59,7 @@ def set_aside(path: Path, tell: Tell = _log.warning, *, name: str = "") -> None:
     tell(f"set {known} aside as {kept.name}, because it may be yours or still needed; delete that if it is not")
 
 
-def make_room(path: Path, is_own: IsOwn, tell: Tell = _log.warning) -> None:
+def make_room(path: Path, is_own: IsOwn, tell: Tell = _log_warning) -> None:
     """Set aside what is at ``path``, unless it is an empty file or caserver's own.
 
     A directory stays, and fails the write. OSError for a device.
@@ -77,7 +80,7 @@ def make_room(path: Path, is_own: IsOwn, tell: Tell = _log.warning) -> None:
 
 @contextlib.contextmanager
 def replacing(
-    path: Path, *, mode: int = 0o600, is_own: IsOwn | None = None, tell: Tell = _log.warning
+    path: Path, *, mode: int = 0o600, is_own: IsOwn | None = None, tell: Tell = _log_warning
 ) -> Iterator[BinaryIO]:
     """Open a new file that replaces ``path`` when the block ends; after an error ``path`` is unchanged.
 

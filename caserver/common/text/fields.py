@@ -7,7 +7,6 @@ nanoseconds).
 
 from __future__ import annotations
 
-import difflib
 import math
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -77,6 +76,8 @@ _NEAR_MAX = 100  # characters; no known key is longer
 
 def nearest(key: str, known: Collection[str]) -> str | None:
     """Return the known key that ``key`` resembles, or None."""
+    import difflib  # noqa: PLC0415 - only errors need it
+
     by_fold = {fold(each): each for each in known}
     found = difflib.get_close_matches(fold(key[:_NEAR_MAX]), sorted(by_fold), n=1, cutoff=0.6)
     return by_fold[found[0]] if found else None
