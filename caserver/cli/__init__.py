@@ -8,6 +8,8 @@ only when it runs them.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -36,6 +38,8 @@ EXIT_INTERRUPTED = 130
 
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
     """Run one command; ``arguments`` without the program's name."""
+    if arguments is None:  # the process is ours; at its end, a search for garbage would cost a sixth of a short command
+        atexit.register(gc.freeze)
     words = list(sys.argv[1:] if arguments is None else arguments)
     try:
         code = _run(words, os.environ if environ is None else environ)

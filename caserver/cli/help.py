@@ -21,6 +21,7 @@ _INDEX = "README"  # the list of pages, which GitHub shows for the directory, to
 _PAGES = Path(__file__).parents[1] / "docs"
 SHIPPED = _PAGES.with_name("shipped")  # in the repository, links to deploy/ and configs/
 _CODE = re.compile(r"^( *```.*?^ *```)$", re.MULTILINE | re.DOTALL)
+_COMMENT = re.compile(r"^<!--.*-->$", re.MULTILINE)  # marks a generated table
 _ITEM = re.compile(r"^(?=\* |\d+\. )", re.MULTILINE)
 _LINK = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
 _CELL_END = re.compile(r"(?<!\\)\|")
@@ -52,7 +53,7 @@ def _files() -> dict[str, Path]:
 def render(markdown: str, width: int) -> str:
     """Return a page as text for a terminal; headings are bold by overstriking, as in manual pages."""
     blocks: list[str] = []
-    for number, part in enumerate(_CODE.split(markdown)):
+    for number, part in enumerate(_CODE.split(_COMMENT.sub("", markdown))):
         if number % 2:  # a block of code, between its fences
             blocks.append(textwrap.indent("\n".join(part.splitlines()[1:-1]), "    "))
         else:
