@@ -85,9 +85,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         complain(f"{exc}\n{usage}" + (f"\nFailed to parse args: {exc}" if is_released() else ""))
         return EXIT_FAILED
     if parsed.help_wanted:
-        name = ROW_OF[command.words].name
-        other = f"The short name of this command is `caserver {name}`.\n" if name != command.words else ""
-        say(command.help(overview.subcommand_list(command.words) or other))
+        say(overview.command_help(command.words))
         return 0
     try:
         return command.run(with_names(command, parsed, environ), environ) or 0

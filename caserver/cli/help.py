@@ -14,6 +14,8 @@ from pathlib import Path
 
 from caserver.cli.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.output import emit, table
+from caserver.cli.overview import GROUPS, command_help, group_help
+from caserver.cli.verbs import ROW_OF
 from caserver.common.text.fields import nearest
 
 WIDTH_MAX = 110  # columns; longer lines are tiring to read
@@ -147,7 +149,7 @@ def _markdown(name: str) -> str:
     if name in FORMER:
         rows = "".join(f"| caserver help {page} | {subjects} |\n" for page, subjects in FORMER[name].items())
         return f"The subjects of this page are now on these pages:\n\n| Command | Subjects |\n|---|---|\n{rows}"
-    near = nearest(name, [*pages(), *FORMER])
+    near = nearest(name, [*pages(), *FORMER, *ROW_OF])
     lists = "`caserver help` lists the pages, `caserver COMMAND -h` explains a command"
     hint = f'did you mean "{near}"?' if near else lists
     raise UsageError(f'there is no page "{name}"; {hint}')
@@ -159,7 +161,11 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     if (name := " ".join(parsed.arguments)).partition("/")[0] in ("deploy", "configs"):
         emit(_shipped(name))
         return 0
-    markdown = _markdown("-".join(parsed.arguments).lower() or _INDEX)
+    page = "-".join(parsed.arguments).lower() or _INDEX
+    if page not in _files() and (name in ROW_OF or name in GROUPS):
+        emit(command_help(name) if name in ROW_OF else group_help(name))
+        return 0
+    markdown = _markdown(page)
     width = min(WIDTH_MAX, shutil.get_terminal_size().columns)
     # A pager is started only in a terminal; elsewhere the text is printed without overstriking.
     pydoc.pager(render(markdown, width))
@@ -169,9 +175,9 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
 COMMANDS = (
     Command(
         words="help",
-        usage="[PAGE|FILE]",
+        usage="[PAGE|COMMAND|FILE]",
         arguments=Kind.TEXT,
-        description="Show a page of the manual, or the list of pages. The page `commands` lists all commands. "
+        description="Show a page of the manual, the list of pages, or the help of a command. The page `commands` lists all commands. "
         "A path that begins with deploy or configs prints that example file, or lists that directory.",
         example="caserver help rotate",
         run=_help,

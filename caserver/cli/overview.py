@@ -115,6 +115,12 @@ def group_help(group: str) -> str:
     return f"{summary}\n\n{usage}\n\nExample:\n\n      $ {example}\n\n{subcommand_list(group)}"
 
 
+def command_help(spelling: str) -> str:
+    """Return the help of a command, with its subcommands; for a released spelling, with its short name."""
+    name = RENAMED.get(spelling)
+    return VERBS[spelling].help(f"Its short name is `caserver {name}`." if name else subcommand_list(spelling))
+
+
 def subcommand_list(words: str) -> str:
     """Return the commands that continue ``words``, with their summaries; empty if there is none."""
     inside = subcommands(words)

@@ -114,3 +114,16 @@ def test_a_mistyped_topic_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) 
 def test_an_unknown_topic_leads_to_the_list(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help", "xyz"], {}) == 1
     assert "`caserver help` lists the pages" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", ["revoke", "hosts delete", "connect ca roots", "acl"])
+def test_a_command_without_a_page_gets_its_help(words, capsys):
+    assert main([*words.split(), "-h"], {}) == 0
+    expected = capsys.readouterr().out
+
+    assert main(["help", *words.split()], {}) == 0
+    assert capsys.readouterr().out == expected
+
+
+def test_the_marks_of_a_generated_table_are_hidden():
+    assert render("<!-- begin -->\n| A |\n|---|\n| b |\n<!-- end -->\n", 60) == "A\nb\n"
