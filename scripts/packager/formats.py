@@ -1,4 +1,8 @@
-"""Packs a release as a .deb, an .rpm and an archive, with the tools of each format."""
+"""Packs a release as a .deb, an .rpm and an archive, with the tools of each format.
+
+To check the conventions of a format, run ``lintian FILE.deb`` or ``rpmlint -r deploy/package/rpmlintrc FILE.rpm``. That
+file, and ``lintian-overrides`` beside it, give the reason for each exception.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Lists the software of others in a release, with the licence notices that it has brought along."""
+"""Lists the software of others in a release, with the licence notices that it has brought along.
+
+The build fails if Python, a wheel or a shared library has no notice. Some wheels have none for code that is compiled into
+them: the Rust crates in cryptography, and Abseil and pybind11 in google-re2. For such code, the list only names the licence
+and known authors.
+"""
 
 from __future__ import annotations
 

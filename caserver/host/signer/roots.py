@@ -3,6 +3,9 @@
 Each round reads the bundle, then asks a server, and writes only if the bundle is still the same. So the answer is never
 older than the bundle that it changes, and several signers need no election. A running signer prefers its own memory only to
 a bundle that has none, or lacks a withdrawal.
+
+If a restore loses a root, the bundle keeps that root until the pods have renewed their leaves. Any other edit of the roots
+in the bundle is undone in the next round.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A new cluster from a backup has a lower index than the lost one, and so may a cluster after an offline recovery. The first is
 known from the state. For the second, a cluster with partners or JWT-SVIDs raises the number in each term.
+
+The new number is the time in microseconds. It is higher than every earlier number only if the clock is not behind now, and
+no leader's clock was ahead before. A new cluster from a backup serves no bundle until it has raised the number.
 """
 
 from __future__ import annotations

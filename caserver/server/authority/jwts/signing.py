@@ -1,6 +1,8 @@
 """Signs JWT-SVIDs on the leader, with the permission, the denials and the limit of leaves.
 
 No command records a token. In its place, the lease of a majority proves that this server still leads.
+
+The claim ``iat`` lies a little in the past, because some libraries refuse a token from ahead of their own clock.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Health of the Vault provider in use: renews the token, and reports changed engines, issuers and files."""
+"""Health of the Vault provider in use: renews the token, and reports changed engines, issuers and files.
+
+A token is renewed at two thirds of its lifetime. If changed TLS files are not usable, the former ones stay in use, and the
+server reports ``VaultFilesRejected``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Refused secrets. Vault locks a user after five of them, and then refuses valid ones, too."""
+"""Refused secrets. Vault locks a user after five of them, and then refuses valid ones, too.
+
+Each server therefore counts the failures of each user, also those of dry runs, and causes at most four. A successful login
+resets the count, and so do 16 minutes without a failure. The secret in use never pauses, and the fourth failure is reserved
+for it. A new secret pauses only after another new secret has failed. A secret that Vault has refused pauses after any
+failure, and cannot use the last failure that is open to new secrets. So a wrong secret that is repeated never keeps the
+corrected secret from its turn.
+"""
 
 from __future__ import annotations
 

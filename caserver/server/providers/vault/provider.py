@@ -5,6 +5,10 @@ Step 9 of a leaf: sign the leaves.
 At ``RootPKIPath``, an existing root or intermediate is used, or a root is generated; caserver never replaces it. At ``IntermediatePKIPath``, caserver
 creates its own issuer for each epoch and signs leaves with it, so other issuers and roles can share the engine. Each step first
 looks for the result of an earlier attempt, because the leader can change at any time.
+
+A change of ``Address``, ``IntermediatePKIPath``, ``IntermediateCertTTL``, ``LeafDNSNames`` or the key type creates a new
+intermediate below the same root. A change of the token, a TLS setting, a limit or ``LeafCertTTL`` is only stored. An
+intermediate never outlives its root, and is renewed at half of its lifetime.
 """
 
 from __future__ import annotations

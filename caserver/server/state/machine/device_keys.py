@@ -3,6 +3,11 @@
 One rule covers removed and distrusted roots, renewals, discarded CSRs and aborted changes: when a command takes the last
 use of a key that the cluster has made, a cleanup destroys the key. A restore is no such command, because a later backup
 may need the keys that it drops.
+
+Three kinds of unused keys stay in the device, and the operator must destroy them: a key that came with the backup of
+another cluster, a key that is newer than a restored backup, and the key of a CSR whose leader was lost before it answered.
+``cleanups`` and ``doctor`` name the first kind, and a restore into the running cluster names the second kind. Nothing names
+the third kind.
 """
 
 from __future__ import annotations
