@@ -68,6 +68,7 @@ ROWS = (
     # Hosts, services and partners
     Row("invite", "acl join-token create", "hosts"),
     *_family("hosts", "acl host", "hosts", "list update delete prune"),
+    Row("hosts read", "", "hosts"),
     Row("services", "connect ca leaves", "ca.status"),
     Row("services grants", "connect ca service list", "ca.grants"),
     Row("services set", "connect ca service set", "ca.grants"),
@@ -77,9 +78,9 @@ ROWS = (
     *_family("partners", "connect ca partner", "ca.partners", "list string add set remove export"),
     # Access
     *_kept("acl", "acl bootstrap", "acl enable", "acl disable"),
-    *_family("tokens", "acl token", "acl", "list create read update clone delete"),
+    *_family("tokens", "acl token", "tokens", "list create read update clone delete"),
     *_family("tokens", "acl token", "access_repair", "replace delete-logins"),
-    *_family("policies", "acl policy", "acl", "list create read update delete"),
+    *_family("policies", "acl policy", "policies", "list create read update delete"),
     *_family("auth-methods", "acl auth-method", "login", "list create read update delete"),
     *_family("binding-rules", "acl binding-rule", "login", "list create read update delete"),
     *_kept("login", "login", "logout"),

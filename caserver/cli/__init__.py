@@ -71,7 +71,7 @@ def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
 
 
 def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[str, str]) -> int:
-    usage = f"Usage: caserver {command.words} {command.usage}".rstrip() + f"\nOptions: caserver {command.words} -h"
+    usage = f"{command.synopsis}\nOptions: caserver {command.words} -h"
     if arguments and not arguments[0].startswith("-") and subcommands(command.words) and not command.arguments:
         word = arguments[0]
         complain(

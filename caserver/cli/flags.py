@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -32,6 +33,34 @@ _HARMLESS = {
     "status",
     "version",
 }
+# Words that people type after a command out of habit. They are rarely the name of a service, a host or a file.
+_VERBS = frozenset(
+    [
+        "add",
+        "create",
+        "delete",
+        "disable",
+        "enable",
+        "get",
+        "help",
+        "info",
+        "inspect",
+        "list",
+        "ls",
+        "new",
+        "read",
+        "remove",
+        "renew",
+        "restore",
+        "revoke",
+        "rotate",
+        "save",
+        "show",
+        "status",
+        "update",
+        "verify",
+    ]
+)
 _FOR_SEVERAL: Mapping[Kind | None, str] = {
     Kind.SERVICE: "run the command once for each service; a workload agent takes several from -config-file",
     Kind.COMMAND: "for several commands, write sh -c 'FIRST && SECOND'",
@@ -59,6 +88,7 @@ class Flag:
     list_of: str = ""  # the flag whose list the values join, to keep the order of both
     key: str = ""  # the dotted key of the configuration that the flag sets
     kind: Kind | None = None  # None only for a switch, and with ``choices``
+    is_released: bool = True  # False: only the short name of the command has this flag
 
 
 DRY_RUN = Flag("dry-run", "Only show what would happen.", takes=Takes.NOTHING)
@@ -98,6 +128,39 @@ class Parsed:
 
 
 @dataclass(frozen=True, slots=True)
+class Subject:
+    """The object of a command, which its short name takes as the only argument. The released spelling lacks this."""
+
+    placeholder: str  # HOST
+    help: str  # continues "HOST is"
+    flags: Sequence[str] = ()  # the flags that can replace the argument; the first one gets its value
+    is_optional: bool = False
+    see: str = ""  # where to go after a slip such as `caserver cert list`; empty if the command ends with a verb
+
+    def taken(self, parsed: Parsed, *, is_literal: bool) -> Parsed:
+        """Check the argument, and move it to its flag; ``is_literal`` if the command line has ``--``."""
+        name, rivals = self.placeholder, [each for each in self.flags if parsed.given.get(each)]
+        if not parsed.arguments:
+            if not (rivals or self.is_optional):
+                raise UsageError(f"{name} is missing: give {self.help}")
+            return parsed
+        word, *more = parsed.arguments
+        if self.see and word in _VERBS and not is_literal:
+            raise UsageError(
+                f'"{word}" is not a subcommand. {self.see}\nIf {name} is really "{word}", write: -- {word}'
+            )
+        if more:
+            raise UsageError(
+                f"unexpected argument {_quoted(more[0])}; give only one {name}, and a dash before each flag"
+            )
+        if not word:  # perhaps an empty variable of a script
+            raise UsageError(f"{name} is empty: give {self.help}")
+        if rivals:
+            raise UsageError(f"give either {name} or -{rivals[0]}")
+        return replace(parsed, given={**parsed.given, self.flags[0]: word}, arguments=()) if self.flags else parsed
+
+
+@dataclass(frozen=True, slots=True)
 class Command:
     """One command."""
 
@@ -109,6 +172,15 @@ class Command:
     usage: str = "[options]"  # arguments after the words
     arguments: Kind | None = None  # None only if the usage names none
     keeps_running: Callable[[Parsed], bool] = lambda _: False  # whether it runs as a daemon
+    subject: Subject | None = None  # if it has flags, the example has it right after the words
+
+    @property
+    def synopsis(self) -> str:
+        """The line of the help that shows the words and arguments."""
+        usage = self.usage
+        if subject := self.subject:
+            usage = f"[{subject.placeholder}] [options]" if subject.is_optional else f"{subject.placeholder} [options]"
+        return f"Usage: caserver {self.words} {usage}".rstrip()
 
     @property
     def summary(self) -> str:
@@ -118,23 +190,31 @@ class Command:
     def spelled(self, released: str) -> Command:
         """Return the same command under its released spelling."""
         example = self.example.replace(f"caserver {self.words}", f"caserver {released}", 1)
-        return replace(self, words=released, example=example)
+        if self.subject and self.subject.flags:
+            example = re.sub(rf"(?<=caserver {released} )(?=\w)", f"-{self.subject.flags[0]}=", example)
+        flags = [(title, [each for each in group if each.is_released]) for title, group in self.flags]
+        return replace(self, words=released, example=example, flags=[each for each in flags if each[1]], subject=None)
 
     def parse(self, arguments: Sequence[str]) -> Parsed:
         """Parse and read the words after the command, and print warnings; UsageError, with Go's message where it has one."""
         parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
         warnings = [*parsed.warnings, *(self._overridden(each, parsed) for each in parsed.overridden)]
-        if parsed.arguments and self.usage in _ONLY_FLAGS:  # perhaps a flag without its dash: `rotate dry-run`
+        if (
+            parsed.arguments and not self.subject and self.usage in _ONLY_FLAGS
+        ):  # perhaps a flag without its dash: `rotate dry-run`
             fault = f"unexpected argument {_quoted(parsed.arguments[0])}; flags begin with a dash"
             is_harmless = self.words.split()[-1] in _HARMLESS or set(parsed.arguments) == {"true"}  # `-local true`
             if not (is_harmless and is_released()):
                 raise UsageError(fault)
             warnings.append(f"ignored the {fault}")
         with _reading("argument", warnings) as warn:
-            read = [values.read(self.arguments, each, warn) for each in parsed.arguments]
+            kind = self.arguments or (Kind.WORD if self.subject else None)
+            parsed = replace(parsed, arguments=[values.read(kind, each, warn) for each in parsed.arguments])
+        if self.subject and not parsed.help_wanted:
+            parsed = self.subject.taken(parsed, is_literal="--" in arguments)
         for each in dict.fromkeys(warnings):
             sys.stderr.write(f"Warning: {printable(each)}\n")
-        return replace(parsed, arguments=read)
+        return parsed
 
     def _overridden(self, flag: Flag, parsed: Parsed) -> str:
         """Return the warning for a flag with two values: wrapper scripts override their defaults in this way.
@@ -150,7 +230,8 @@ class Command:
 
     def help(self, related: str = "") -> str:
         """Return the text of ``-h``; ``related`` names other commands."""
-        parts = [_wrapped(self.description), f"Usage: caserver {self.words} {self.usage}".rstrip()]
+        parts = [_wrapped(self.description), self.synopsis]
+        parts += [_wrapped(f"{self.subject.placeholder} is {self.subject.help}.")] if self.subject else []
         example = self.example or f"caserver {self.words}"
         parts.append(f"Example:\n\n      $ {example}")
         parts += [related.rstrip()] if related else []

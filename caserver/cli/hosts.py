@@ -1,33 +1,54 @@
-"""``caserver acl join-token`` and ``caserver acl host``."""
+"""``caserver invite`` and ``caserver hosts``."""
 
 from __future__ import annotations
 
+import shlex
+import sys
 from collections.abc import Iterable
 from datetime import datetime
+from pathlib import Path
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, go_time
-from caserver.cli.flags import CommandFailed, Flag, Kind, Takes, UsageError
+from caserver.cli.colour import Colour, paint
+from caserver.cli.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
+from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, relative, seconds_since, short_ids, show_data, span
 from caserver.cli.login import labelled
 from caserver.cli.names import given_names, name_flags
-from caserver.cli.output import complain, say, table, warn
+from caserver.cli.output import complain, emit, table, warn
+from caserver.cli.style import is_released, respelled
 from caserver.common.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
+_SILENT_AFTER = 3600  # seconds without a login; the servers count silent hosts in the same way
 _LISTING = "Failed to retrieve the list of hosts"
+_STATES = {
+    "failing": (Colour.BAD, "the workload agent of the host reports an error."),
+    "cloned": (Colour.WARNING, "several machines use the key of the host."),
+    "silent": (Colour.WARNING, "the host has not logged in for more than an hour."),
+    "behind": (Colour.WARNING, "the host has not confirmed the latest change of its certificates."),
+    "ok": (Colour.GOOD, ""),
+}
 
 
 def _leaf_names(host: Document) -> list[str]:
     return [*host.get("DNSNames", ()), *host.get("IPAddresses", ())]
 
 
+def _last_login() -> str:
+    return "Last Proof" if is_released() else "Last Login"
+
+
 def _host_rows(host: Document) -> list[tuple[str, object]]:
-    rows: list[tuple[str, object]] = [("Description", host["Description"]), ("Services", ", ".join(host["Services"]))]
+    rows: list[tuple[str, object]] = (
+        [("Description", host["Description"])] if host["Description"] or is_released() else []
+    )
+    rows.append(("Services", ", ".join(host["Services"])))
     if names := _leaf_names(host):
         rows.append(("Leaf Names", ", ".join(names)))
     if not host["Joined"]:
         rows.append(("Join Until", go_time(host.get("ExpirationTime", ""))))
         return [*rows, ("Uses Left", host["Uses"])] if "Uses" in host else rows
-    rows.append(("Last Proof", go_time(host.get("LastProofTime", ""))))
+    rows.append((_last_login(), go_time(host.get("LastProofTime", ""))))
     rows += [("Joined With", host["JoinedWith"])] if "JoinedWith" in host else []
     machines = host.get("Machines", [])
     for each in machines[:1]:
@@ -38,7 +59,7 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
     for each in host.get("Problems", ()):
         risk = f"; {each['Risk']} (breaks by {go_time(each['BreaksAt'])})" if each["Risk"] else ""
         text = f"{each['Service']}: {each['Reason']}: {each['Problem']}{risk}"
-        rows += [("Fails" if each["IsFailing"] else "Behind", text), ("Remedy", each["Remedy"])]
+        rows += [("Fails" if each["IsFailing"] else "Behind", text), ("Remedy", respelled(each["Remedy"], sys.stdout))]
     return rows
 
 
@@ -54,6 +75,42 @@ def _host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001 - the signat
 def _hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
     return "".join(
         f"{each['ID']}:\n{labelled([*_members(each, 'Name'), *_host_rows(each)], indent='   ')}" for each in hosts
+    )
+
+
+def _state(host: Document, now: datetime | None) -> str:
+    """Return the state of a host in a word. Its worst problem counts."""
+    if not host["Joined"]:
+        has_expired = (seconds_since(host.get("ExpirationTime"), now) or 0) > 0
+        return "expired" if has_expired else "invited"
+    if any(each["IsFailing"] for each in host.get("Problems", ())):
+        return "failing"
+    if len(host.get("Machines", ())) > 1:
+        return "cloned"
+    if (seconds_since(host.get("LastProofTime", host["CreateTime"]), now) or 0) > _SILENT_AFTER:
+        return "silent"
+    return "behind" if host.get("Problems") else "ok"
+
+
+def _listing(hosts: list[Document], now: datetime | None) -> Listing:
+    ids, states = short_ids(each["ID"] for each in hosts), [_state(each, now) for each in hosts]
+    rows = (
+        (
+            each.get("Name", ""),
+            ids[each["ID"]],
+            ", ".join(each["Services"]),
+            paint(state, _STATES[state][0]) if state in _STATES else state,
+            relative(each.get("LastContact") or each.get("LastProofTime"), now),
+        )
+        for each, state in zip(hosts, states, strict=True)
+    )
+    notes = [f"{state}: {meaning}" for state, (_, meaning) in _STATES.items() if meaning and state in states]
+    return Listing(
+        ("Name", "ID", "Services", "State", "Last Contact"),
+        by_name(rows),
+        "There is no host. Invite one with: caserver invite HOST -service=NAME",
+        [*notes, "For details and remedies, run `caserver hosts read HOST` or `caserver doctor`."] if notes else [],
+        prose=("Services",),
     )
 
 
@@ -101,9 +158,39 @@ def _create_join_token(acl: ACL) -> None:
             host["Join"] = replace(parse_join(host["Join"]), servers=servers, fixed=True).reveal()
             _warn_of_names(servers, {each.lower().rstrip(".") for each in host.get("ServerNames", ())})
         _warn_of_owners(host)
+        created.update(host)
         return host
 
-    acl.create(request, _host_text, "Join", "JoinToken")
+    created: Document = {}
+    acl.create(request, _host_text if is_released() else _invitation, "Join", "JoinToken")
+    if not is_released() and acl.parsed.text("format") != "json":
+        complain(_next_steps(created, acl.parsed.text("out")))
+
+
+def _invitation(host: Document, _meta: bool) -> str:  # noqa: FBT001
+    """Return the secret alone, so that a script can take it from standard output. With -out, the host has none."""
+    invited = host.get("Name") or f"the host {host['ID'][:SHORT_ID]}"
+    if host.get("Uses", 1) > 1:
+        invited = f"{host['Uses']} hosts"
+    return str(host.get("Join") or host.get("JoinToken") or f"Invited {invited} to run {', '.join(host['Services'])}.")
+
+
+def _next_steps(host: Document, out: str) -> str:
+    lifetime = span(seconds_since(host["CreateTime"], datetime.fromisoformat(host["ExpirationTime"])) or 0)
+    limits = f"works {host['Uses']} times" if host.get("Uses", 1) > 1 else "works once"
+    file = Path(out).name or f"{host.get('Name') or host['Services'][0]}.join"
+    if "Join" not in host:
+        return (
+            f"This join token {limits}, within {lifetime}. It lacks the addresses of the servers, because they have no "
+            f"HTTPS.\nSave it on the host as {file}, and give the host both -join-file and -http-addr: caserver workload -h"
+        )
+    commands = (
+        shlex.join(["caserver", "install", f"-join-file={file}", f"-service={each}", f"-out=/run/caserver/{each}"])
+        for each in host["Services"]
+    )
+    first = f"The join string in {out}" if out else "This join string"
+    then = "Copy the file to the host" if out else f"Save it on the host as {file}"
+    return "\n    ".join((f"{first} {limits}, within {lifetime}.\n{then}, and run there as root:", *commands))
 
 
 def _warn_of_owners(host: Document) -> None:
@@ -128,7 +215,10 @@ def _host_id(acl: ACL) -> str:
         return acl.full_id(failure, "host", given)
     if not (name := acl.parsed.text("name")):
         raise CommandFailed("Must specify the -id parameter, or -name")
-    found = [each["ID"] for each in acl.call(failure, "GET", "hosts") if each.get("Name", "").lower() == name.lower()]
+    hosts = acl.call(failure, "GET", "hosts")
+    found = [each["ID"] for each in hosts if each.get("Name", "").lower() == name.lower()]
+    if not (found or is_released()) and len(name) >= SHORT_ID:  # a missing host "db" must not select the ID db31...
+        found = [each["ID"] for each in hosts if each["ID"].startswith(name.lower())]
     if not found:
         raise CommandFailed(f'{failure}: no host has the name "{name}"; `caserver acl host list` shows names and IDs')
     if len(found) > 1:
@@ -166,7 +256,16 @@ def _delete_host(acl: ACL) -> None:
 
 
 def _list_hosts(acl: ACL) -> None:
-    acl.show(acl.call(_LISTING, "GET", "hosts"), _hosts_text)
+    acl.show_list(acl.call(_LISTING, "GET", "hosts"), _hosts_text, lambda hosts: _listing(hosts, acl.now))
+
+
+def _read_host(acl: ACL) -> None:
+    host_id = _host_id(acl).lower()
+    found = [each for each in acl.call(_LISTING, "GET", "hosts") if each["ID"] == host_id]  # no route reads one host
+    if not found:
+        raise CommandFailed(f'No host has the ID "{host_id}"; `caserver hosts` shows names and IDs')
+    state = _state(found[0], acl.now)
+    acl.show(found[0], lambda host, _: labelled([*_members(host, "Name", "ID"), ("State", state), *_host_rows(host)]))
 
 
 def _silent_for(acl: ACL) -> float:
@@ -188,37 +287,45 @@ def _prune_hosts(acl: ACL) -> None:
         if each["Joined"] and datetime.fromisoformat(each.get("LastProofTime", each["CreateTime"])).timestamp() < before
     ]
     counted = f"{len(hosts)} of {status['Joined']} hosts"
+    is_dry_run = acl.parsed.switch("dry-run")
+
+    def report(text: str) -> None:
+        show_data(acl.parsed, {"Hosts": hosts, "DryRun": is_dry_run}, lambda _: text)
+
     if not hosts:
-        return say(f"No host was silent for {acl.parsed.text('silent-for')}")
+        return report(f"No host was silent for {acl.parsed.text('silent-for')}")
     rows = [
         (each["ID"], each.get("Name", ""), ", ".join(each["Services"]), go_time(each.get("LastProofTime", "")))
         for each in hosts
     ]
-    say(table([("ID", "Name", "Services", "Last Proof"), *rows]))
+    if acl.parsed.text("format") != "json":
+        emit(table([("ID", "Name", "Services", _last_login()), *rows]))
     if status["Doubt"] and not acl.parsed.switch("force"):
         raise CommandFailed(
             f"Nothing was deleted: {status['Doubt']}\n"
             "Check the clock, and try again in half an hour. If these hosts are gone for sure, add -force"
         )
-    if acl.parsed.switch("dry-run"):
-        return say(f"Would delete {counted}. Nothing was changed")
+    if is_dry_run:
+        return report(f"Would delete {counted}. Nothing was changed")
     for done, each in enumerate(hosts):
         acl.call(f"Error after deleting {done} of these hosts; repeat the command", "DELETE", "host", each["ID"])
-    return say(f"Deleted {counted}. A machine that returns needs a new join string")
+    return report(f"Deleted {counted}. A machine that returns needs a new join string")
 
 
 _SELECT = (
     Flag("id", "ID of the host. A unique prefix is enough.", kind=Kind.WORD),
     Flag("name", "Name of the host.", kind=Kind.WORD),
 )
+_HOST = Subject("HOST", "the name or the ID of the host, as `caserver hosts` shows them", ("name", "id"))
 _NAMES = name_flags("If the host has several services, write SERVICE=NAME.")
 
 COMMANDS = (
     acl_command(
         "invite",
-        "Create a token with which one host can join, or several with -uses. The line Join has it together with the servers "
-        "and their CA, for `caserver workload -join-file`. The host then gets tokens for its services with its own key.",
-        "invite -service=web -service=db -host-name=web-1 -out=web.join",
+        "Create the join string with which a new host joins. The string contains a secret, the addresses of the servers, "
+        "and the fingerprint of their CA. Give it to `caserver install -join-file` on the host. After the join, the host "
+        "logs in with a key of its own.",
+        "invite web-1 -service=web -service=db -out=web-1.join",
         _create_join_token,
         Flag(
             "service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES, kind=Kind.SERVICE
@@ -251,21 +358,40 @@ COMMANDS = (
         ),
         OUT,
         FORMAT[0],
+        subject=Subject(
+            "HOST",
+            "the name that the new host gets in lists and commands",
+            ("host-name",),
+            is_optional=True,
+            see="`caserver hosts` lists the invited hosts, and `caserver hosts delete` ends an invitation.",
+        ),
     ),
     acl_command(
         "hosts delete",
-        "Delete a host with its tokens, or a join token. The certificates of the host stay valid until they expire.",
-        "hosts delete -name=web-1",
+        "Delete a host with its tokens, or end an unused join string. The certificates of the host stay valid until they expire.",
+        "hosts delete web-1",
         _delete_host,
         *_SELECT,
+        FORMAT[0],
+        subject=_HOST,
     ),
     acl_command(
         "hosts",
-        "List the hosts with their services that fail or are behind, and the join tokens that were not used yet. "
-        "Label and Release are what a host says of itself.",
+        "List the hosts with their services and their state. The list includes invited hosts that have not joined yet.",
         "hosts",
         _list_hosts,
+        DETAILED,
         FORMAT[0],
+    ),
+    acl_command(
+        "hosts read",
+        "Show all details of one host, with its problems and their remedies. The host itself reports Label and Release, "
+        "so a thief can forge these two.",
+        "hosts read web-1",
+        _read_host,
+        *_SELECT,
+        FORMAT[0],
+        subject=_HOST,
     ),
     acl_command(
         "hosts prune",
@@ -276,12 +402,13 @@ COMMANDS = (
         Flag("silent-for", "Time since the last login: at least 2h.", placeholder="duration", kind=Kind.DURATION),
         Flag("dry-run", "Only list these hosts.", Takes.NOTHING),
         Flag("force", "Delete them even if no other host shows that logins work.", Takes.NOTHING),
+        FORMAT[0],
     ),
     acl_command(
         "hosts update",
         "Change a host or a join token. Fields without a flag stay as they are. Leaves with a removed service or name stay valid until "
         "they expire.",
-        "hosts update -name=web-1 -service=web -service=db",
+        "hosts update web-1 -service=web -service=db",
         _update_host,
         *_SELECT,
         Flag(
@@ -294,5 +421,6 @@ COMMANDS = (
         Flag("new-name", "Name that the host gets.", placeholder="name", kind=Kind.WORD),
         DESCRIPTION,
         FORMAT[0],
+        subject=_HOST,
     ),
 )

@@ -9,7 +9,8 @@ from pathlib import Path
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
+from caserver.cli.lists import DETAILED, Listing, by_name, short_ids
 from caserver.cli.out_files import output_file
 from caserver.cli.output import complain
 from caserver.cli.token_files import is_superseded
@@ -131,7 +132,19 @@ def _delete_method(acl: ACL) -> None:
 
 
 def _list_methods(acl: ACL) -> None:
-    acl.show(acl.call("Failed to retrieve the auth method list", "GET", "auth-methods"), _methods_text)
+    methods = acl.call("Failed to retrieve the auth method list", "GET", "auth-methods")
+    acl.show_list(methods, _methods_text, _method_listing)
+
+
+def _method_listing(methods: list[Document]) -> Listing:
+    return Listing(
+        ("Name", "Type", "Description"),
+        by_name(
+            (each["Name"], each["Type"], each.get("Description") or each.get("DisplayName", "")) for each in methods
+        ),
+        "There is no auth method. Create one with: caserver auth-methods create NAME -config=@FILE",
+        prose=("Description",),
+    )
 
 
 def _name(acl: ACL) -> str:
@@ -197,7 +210,20 @@ def _list_rules(acl: ACL) -> None:
         acl.call("Failed to retrieve the binding rule list", "GET", "binding-rules"),
         acl.parsed.text("method"),
     )
-    acl.show([each for each in rules if method.lower() in {"", each["AuthMethod"].lower()}], _rules_text)
+    ids = short_ids(each["ID"] for each in rules)
+
+    def listing(found: list[Document]) -> Listing:
+        rows = ((each["AuthMethod"], each["BindName"], ids[each["ID"]], each.get("Selector", "")) for each in found)
+        return Listing(
+            ("Auth Method", "Service", "ID", "Selector"),
+            by_name(rows),
+            f"There is no binding rule{' for this auth method' if method else ''}. Create one with: "
+            "caserver binding-rules create -method=NAME -bind-name=SERVICE",
+            prose=("Selector",),
+        )
+
+    wanted = [each for each in rules if method.lower() in {"", each["AuthMethod"].lower()}]
+    acl.show_list(wanted, _rules_text, listing)
 
 
 def _rule_id(acl: ACL) -> str:
@@ -238,6 +264,8 @@ _RULE_CONTENT = (
     Flag("bind-name", "Name of the service. It may contain ${value.NAME}.", kind=Kind.TEXT),
     Flag("selector", "Condition on the claims. The default is none.", kind=Kind.TEXT),
 )
+_METHOD = Subject("NAME", "the name of the auth method, as `caserver auth-methods` shows it", ("name",))
+_RULE = Subject("ID", "the ID of the binding rule, as `caserver binding-rules` shows it", ("id",))
 _NO_MERGE = Flag("no-merge", "Clear all fields without a flag.", takes=Takes.NOTHING)
 
 
@@ -271,38 +299,43 @@ COMMANDS = (
     acl_command(
         "auth-methods create",
         "Create an auth method, or replace it. It says which JWTs can be exchanged for tokens.",
-        "auth-methods create -name=kubernetes -type=jwt -config=@kubernetes.json",
+        "auth-methods create kubernetes -type=jwt -config=@kubernetes.json",
         _create_method,
         _NAME,
         Flag("type", "Only jwt, the default.", kind=Kind.WORD),
         *_METHOD_CONTENT,
         *FORMAT,
+        subject=Subject("NAME", "the name of the new auth method", ("name",)),
     ),
     acl_command(
         "auth-methods delete",
         "Delete an auth method with its binding rules and tokens.",
-        "auth-methods delete -name=kubernetes",
+        "auth-methods delete kubernetes",
         _delete_method,
         _NAME,
+        FORMAT[0],
+        subject=_METHOD,
     ),
-    acl_command("auth-methods", "List the auth methods.", "auth-methods", _list_methods, *FORMAT),
+    acl_command("auth-methods", "List the auth methods.", "auth-methods", _list_methods, DETAILED, *FORMAT),
     acl_command(
         "auth-methods read",
         "Show an auth method.",
-        "auth-methods read -name=kubernetes",
+        "auth-methods read kubernetes",
         _read_method,
         _NAME,
         *FORMAT,
+        subject=_METHOD,
     ),
     acl_command(
         "auth-methods update",
         "Change an auth method. Fields without a flag stay as they are.",
-        "auth-methods update -name=kubernetes -max-token-ttl=30m",
+        "auth-methods update kubernetes -max-token-ttl=30m",
         _update_method,
         _NAME,
         *_METHOD_CONTENT,
         _NO_MERGE,
         *FORMAT,
+        subject=_METHOD,
     ),
     acl_command(
         "binding-rules create",
@@ -316,9 +349,11 @@ COMMANDS = (
     acl_command(
         "binding-rules delete",
         "Delete a binding rule. Its tokens stay.",
-        "binding-rules delete -id=3b303",
+        "binding-rules delete 3b303f1c",
         _delete_rule,
         _RULE_ID,
+        FORMAT[0],
+        subject=_RULE,
     ),
     acl_command(
         "binding-rules",
@@ -326,19 +361,27 @@ COMMANDS = (
         "binding-rules -method=kubernetes",
         _list_rules,
         Flag("method", "Only rules of this auth method.", kind=Kind.WORD),
+        DETAILED,
         *FORMAT,
     ),
     acl_command(
-        "binding-rules read", "Show a binding rule.", "binding-rules read -id=3b303", _read_rule, _RULE_ID, *FORMAT
+        "binding-rules read",
+        "Show a binding rule.",
+        "binding-rules read 3b303f1c",
+        _read_rule,
+        _RULE_ID,
+        *FORMAT,
+        subject=_RULE,
     ),
     acl_command(
         "binding-rules update",
         "Change a binding rule. Fields without a flag stay as they are.",
-        "binding-rules update -id=3b303 -selector='value.ns == shop'",
+        "binding-rules update 3b303f1c -selector='value.ns == shop'",
         _update_rule,
         _RULE_ID,
         *_RULE_CONTENT,
         _NO_MERGE,
         *FORMAT,
+        subject=_RULE,
     ),
 )

@@ -1,24 +1,29 @@
-"""``caserver operator``: Raft, health limits and keys of the servers."""
+"""``caserver cluster`` and ``secret``: the list, health limits and keys of the servers."""
 
 from __future__ import annotations
 
 import json
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
 from caserver.cli.api import API, api_flags, described
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.colour import Colour, paint
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
+from caserver.cli.lists import Listing, by_name, show_data, show_list
 from caserver.cli.out_files import output_file
-from caserver.cli.output import complain, format_flag, say, show, table, warn_of_even_servers
+from caserver.cli.output import complain, format_flag, show, table, warn_of_even_servers
+from caserver.cli.style import is_released
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN, go_duration
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 
+_TEXT = format_flag("text", "json")
 _FORMAT = format_flag("table", "json")
 # The fields that Consul shows, in its order.
 _AUTOPILOT: Mapping[str, object] = {
@@ -31,13 +36,66 @@ _AUTOPILOT: Mapping[str, object] = {
     "DisableUpgradeMigration": False,
     "UpgradeVersionTag": "",
 }
+_RAFT = "/v1/operator/raft/configuration"
 _HOSTS_SHOWN = 20
 _QUOTED = ("RedundancyZoneTag", "UpgradeVersionTag")
 
 
 def _list_peers(parsed: Parsed, environ: Mapping[str, str]) -> None:
     failure = "Error getting peers: Failed to retrieve raft configuration"
-    show(parsed, API(parsed, environ).get(failure, "/v1/operator/raft/configuration"), _peers)
+    api = API(parsed, environ)
+    document = api.get(failure, _RAFT) if is_released() else _servers(api)
+    show_list(parsed, document, _peers, _listing)
+
+
+def _servers(api: API) -> Any:
+    """Return the servers with their health and release. Without a leader, the server that answers gives its own view."""
+    failure, document = "Error listing the servers", None
+    if api.get(failure, "/v1/status/leader"):
+        with suppress(CommandFailed):  # the leader may just have failed; the second call reports any other error
+            document = api.get(failure, _RAFT)
+    query = {} if document else {"stale": ""}
+    document, health = document or api.get(failure, _RAFT, **query), {}
+    try:
+        health = api.get(failure, "/v1/operator/autopilot/health", **query)
+    except CommandFailed as exc:
+        if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.text.startswith("{"):  # one is unhealthy
+            health = json.loads(exc.__cause__.text)
+    known = {each["Name"]: each for each in health.get("Servers", ())}
+    has_leader = any(each["Leader"] for each in document["Servers"])
+    for each in document["Servers"]:
+        found = known.get(each["Node"])
+        each |= {"Health": _health(found, has_leader=has_leader), "Release": found["Version"] if found else ""}
+    return document
+
+
+def _health(server: Any, *, has_leader: bool) -> str:
+    if server is None:
+        return "unknown"
+    if server["SerfStatus"] != "alive":
+        return "unreachable"
+    return "ok" if server["Healthy"] and has_leader else "behind" if has_leader else "running"
+
+
+def _listing(document: Any) -> Listing:
+    servers, colours = document["Servers"], {"ok": Colour.GOOD, "unreachable": Colour.BAD}
+    rows = (
+        (
+            each["Node"],
+            each["Address"],
+            "leader" if each["Leader"] else "follower" if each["Voter"] else "no vote",
+            paint(each["Health"], colours.get(each["Health"], Colour.WARNING)),
+            each["Release"],
+        )
+        for each in servers
+    )
+    notes = []
+    if not any(each["Leader"] for each in servers):
+        notes.append("The cluster has no leader, so the CA signs nothing. This list is the view of one server.")
+    if any(each["Health"] != "ok" for each in servers):
+        notes.append("For details and remedies, run `caserver doctor`.")
+    empty = "This server has not joined a cluster yet. Find out why with: caserver doctor"
+    return Listing(("Name", "Address", "Role", "Health", "Release"), by_name(rows), empty, notes)
 
 
 def _peers(document: Any) -> str:
@@ -55,7 +113,8 @@ def _transfer_leader(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {"id": parsed.text("id")} if parsed.text("id") else {}
     path = "/v1/operator/raft/transfer-leader"
     API(parsed, environ).call("Error transferring leadership", "PUT", path, query=query)
-    say("Success")
+    text = "Success" if is_released() else f"{query.get('id', 'Another server')} is the leader now."
+    show_data(parsed, {"Success": True}, lambda _: text)
 
 
 def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -83,8 +142,11 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
         servers = api.client.add_peer(name, address, timeout=timeout, progress=progress, **api.query).json()["Servers"]
     except ClientError as exc:
         raise _failed("Error adding peer", exc) from exc
-    say(f'Added peer "{name}". The servers are {", ".join(servers)}.')
-    say("Make the `peer` blocks of every server name these, and no others. That needs no restart.")
+    text = (
+        f'Added peer "{name}". The servers are {", ".join(servers)}.\n'
+        "Make the `peer` blocks of every server name these, and no others. That needs no restart."
+    )
+    show_data(parsed, {"Added": name, "Servers": servers}, lambda _: text)
     warn_of_even_servers(len(servers))
 
 
@@ -110,7 +172,7 @@ def _remove_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except ClientError as exc:
         raise _failed("Error removing peer", exc) from exc
     ((name, value),) = given.items()
-    say(f'Removed peer with {name} "{value}"')
+    show_data(parsed, {"Removed": value}, lambda _: f'Removed peer with {name} "{value}"')
 
 
 def _autopilot(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -132,10 +194,11 @@ def _keyring_status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
     found = following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")["Certificates"]
-    if "out" not in parsed.given:
-        return say("".join(found))
-    others = save_https_ca(parsed.text("out"), found)
-    return say(f"Saved to {parsed.text('out')}. CAs of this cluster: {len(found)}, others: {others}")
+    text = "".join(found)
+    if "out" in parsed.given:
+        others = save_https_ca(parsed.text("out"), found)
+        text = f"Saved to {parsed.text('out')}. CAs of this cluster: {len(found)}, others: {others}"
+    show_data(parsed, {"Certificates": found}, lambda _: text)
 
 
 def save_https_ca(out: str, found: Sequence[str]) -> int:
@@ -246,7 +309,8 @@ COMMANDS = (
                 "Replace the CAs of tls.auto in this file, which may be that of -ca-file. Others stay.",
                 placeholder="path",
                 kind=Kind.WRITE,
-            )
+            ),
+            _TEXT,
         ),
         run=_https_ca,
     ),
@@ -272,6 +336,7 @@ COMMANDS = (
                 kind=Kind.ADDRESS,
             ),
             Flag("timeout", "How long to wait. The default is 10m.", placeholder="duration", kind=Kind.DURATION),
+            _TEXT,
         ),
         run=_add_peer,
     ),
@@ -285,18 +350,21 @@ COMMANDS = (
         words="cluster remove",
         description="Remove a server from the running cluster. Its process ends. It may be the leader, but a majority "
         "of the remaining servers must answer. The command is safe to repeat.",
-        example="caserver cluster remove -id=ca3",
+        example="caserver cluster remove ca3",
+        subject=Subject("NAME", "the name of the server, as `caserver cluster` shows it", ("id", "address")),
         flags=api_flags(
             Flag("address", "Raft address of the server.", placeholder="address", kind=Kind.ADDRESS),
-            Flag("id", "ID of the server, as list-peers shows it.", kind=Kind.WORD),
+            Flag("id", "Name of the server.", kind=Kind.WORD),
+            _TEXT,
         ),
         run=_remove_peer,
     ),
     Command(
         words="cluster transfer-leader",
         description="Transfer leadership to another server. The default is the one with the most recent log.",
-        example="caserver cluster transfer-leader -id=ca2",
-        flags=api_flags(Flag("id", "ID of the new leader, as list-peers shows it.", kind=Kind.WORD)),
+        example="caserver cluster transfer-leader ca2",
+        subject=Subject("NAME", "the name of the server that becomes the leader", ("id",), is_optional=True),
+        flags=api_flags(Flag("id", "Name of the new leader.", kind=Kind.WORD), _TEXT),
         run=_transfer_leader,
     ),
 )

@@ -1,17 +1,21 @@
-"""``caserver snapshot``: save, inspect and restore the state of the cluster."""
+"""``caserver backup`` and ``restore``: save, inspect and restore the state of the cluster."""
 
 from __future__ import annotations
 
 import json
 import zlib
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from math import ceil
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, options
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes, options
+from caserver.cli.lists import show_data
 from caserver.cli.out_files import is_stream, output_file
-from caserver.cli.output import complain, format_flag, say, show, table
+from caserver.cli.output import as_json, complain, emit, format_flag, table
+from caserver.cli.style import is_released
 from caserver.common.text.text_files import NotAPath
 from caserver.errors import InvalidArchive
 from caserver.server.node.unpacking import BLOCK, META, open_snapshot
@@ -28,18 +32,29 @@ _COLUMN = 11  # width of Consul's first column, without the gap
 def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
     from caserver.server.node.archive import read_meta  # noqa: PLC0415 - loads the certificate library
 
-    target = _file(parsed)
+    is_named = parsed.arguments or is_released()
+    target = _file(parsed) if is_named else Path(f"caserver-{datetime.now(UTC):%Y%m%d-%H%M%S}.snap")
     try:
         with output_file(target, lambda former: _is_same_kind(former, meta)) as file:
             answer = API(parsed, environ).call("Error saving snapshot", "GET", "/v1/snapshot", into=file)
+            size = file.tell()
             file.seek(0)
             meta = read_meta(file)
     except InvalidArchive as exc:
         raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
     except OSError as exc:
         raise CommandFailed(f"Error writing snapshot file: {exc.filename or target}: {exc.strerror}") from exc
-    tell = complain if is_stream(target) else say  # standard output may have the snapshot
-    tell(f"Saved and verified snapshot to index {answer.headers.get('X-Consul-Index', '')}")
+    index = answer.headers.get("X-Consul-Index", "")
+    if parsed.text("format") == "json":
+        text = as_json({"File": str(target), "Size": size, "Index": meta.index})
+    elif is_released():
+        text = f"Saved and verified snapshot to index {index}"
+    else:
+        text = (
+            f"Saved and verified the backup {target} ({ceil(size / 1000)} kB).\n"
+            "A restore also needs the cluster secret. Keep a copy of that secret in another place."
+        )
+    (complain if is_stream(target) else emit)(text)  # standard output may have the snapshot
 
 
 def _is_same_kind(former: bytes, new: Meta) -> bool:
@@ -66,16 +81,23 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise _unopened(source, exc) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"{failure}: {exc.detail}") from exc
-    say("Nothing has changed yet. The plan:" if dry_run else "Restored snapshot")
-    if not answer.body:  # Consul and earlier releases send no report
-        return
-    report, columns = answer.json(), ("Kind", "ID", "Effect", "Description")
-    if report["Changes"]:
-        say(table([columns, *([each[name] for name in columns] for each in report["Changes"])]))
-    elif dry_run:
-        say("No root, token, policy or host returns or vanishes.")
-    for warning in report["Warnings"]:
+    report = {"DryRun": dry_run} | (answer.json() if answer.body else {})  # Consul and earlier releases send no report
+    show_data(parsed, report, _effects)
+    for warning in report.get("Warnings", ()):
         complain(f"Warning: {warning}")
+
+
+def _effects(report: Mapping[str, Any]) -> str:
+    done = "Restored snapshot" if is_released() else "Restored the backup."
+    lines, columns = (
+        ["Nothing has changed yet. The plan:" if report["DryRun"] else done],
+        ("Kind", "ID", "Effect", "Description"),
+    )
+    if report.get("Changes"):
+        lines.append(table([columns, *([each[name] for name in columns] for each in report["Changes"])]))
+    elif report["DryRun"] and "Changes" in report:
+        lines.append("No root, token, policy or host returns or vanishes.")
+    return "\n".join(lines)
 
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
@@ -91,7 +113,7 @@ def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
         raise _unopened(source, exc) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
-    show(parsed, facts, _rows)
+    show_data(parsed, facts, _rows)
     if state and not meta.seal:
         complain("Warning: the snapshot has no seal, so caserver cannot restore it")
 
@@ -189,6 +211,8 @@ def _unopened(source: Path, exc: OSError) -> CommandFailed:
     return CommandFailed(f"Error opening snapshot file: open {source}: {(exc.strerror or str(exc)).lower()}")
 
 
+_BACKUP = Subject("FILE", "the file of a backup")
+
 COMMANDS = (
     Command(
         words="backup",
@@ -200,7 +224,13 @@ COMMANDS = (
         "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
         "the snapshot is useless.",
         example="caserver backup backup.snap",
-        flags=api_flags(),
+        subject=Subject(
+            "FILE",
+            "the file to write. The default is caserver-DATE-TIME.snap in the current directory",
+            is_optional=True,
+            see="`caserver backup inspect FILE` shows a backup, and `caserver restore FILE` restores it.",
+        ),
+        flags=api_flags(format_flag("text", "json")),
         run=_save,
     ),
     Command(
@@ -211,6 +241,7 @@ COMMANDS = (
         "names the cluster secret that a restore needs, as `caserver secret` does. For a "
         "snapshot of Consul, it lists what `caserver server -restore=FILE` takes and what it leaves out.",
         example="caserver backup inspect backup.snap",
+        subject=_BACKUP,
         flags=options(format_flag("table", "json")),
         run=_inspect,
     ),
@@ -224,7 +255,10 @@ COMMANDS = (
         "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
         "tokens stay away. For a new cluster, use `caserver init -restore=FILE`.",
         example="caserver restore -dry-run backup.snap",
-        flags=api_flags(Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING)),
+        subject=_BACKUP,
+        flags=api_flags(
+            Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING), format_flag("text", "json")
+        ),
         run=_restore,
     ),
 )

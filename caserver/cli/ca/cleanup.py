@@ -7,23 +7,33 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Kind, Parsed, UsageError
-from caserver.cli.output import format_flag, say, show
+from caserver.cli.lists import DETAILED, Listing, by_name, show_list
+from caserver.cli.output import format_flag, show
 
 _PATH = "/v1/connect/ca/cleanup"
+_NONE = "No cleanup is pending."
+_NOT_TRIED = "the leader has not tried it yet"
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = API(parsed, environ).get("Error listing the cleanups", _PATH)
-    show(
-        parsed, document, lambda found: "\n".join(map(_shown, found.get("Cleanups") or ())) or "No cleanup is pending."
+    show_list(parsed, document, lambda found: "\n".join(map(_shown, found.get("Cleanups") or ())) or _NONE, _listing)
+
+
+def _listing(document: Any) -> Listing:
+    rows = by_name(
+        (each["ID"], each["Provider"], each.get("Path") or "", each.get("Reason") or _NOT_TRIED)
+        for each in document.get("Cleanups") or ()
     )
+    notes = ["`caserver cleanups -detailed` shows the whole reason, and what is left at the provider."] if rows else []
+    return Listing(("ID", "Provider", "Path", "Reason"), rows, _NONE, notes, prose=("Reason",))
 
 
 def _shown(cleanup: Mapping[str, Any]) -> str:
     rows = [(name, cleanup.get(name)) for name in ("ID", "Provider", "Address", "Namespace", "Path")]
     rows += [("Left", each) for each in cleanup.get("Left") or ("nothing known at the provider",)]
     rows += [("Not Before", cleanup.get("NotBefore"))]
-    rows += [("Reason", cleanup.get("Reason") or "the leader has not tried it yet")]
+    rows += [("Reason", cleanup.get("Reason") or _NOT_TRIED)]
     width = max(len(name) for name, _ in rows)
     return "".join(f"{name.ljust(width)}  {value}\n" for name, value in rows if value)
 
@@ -34,10 +44,11 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
     cleanup_id, api, failure = parsed.arguments[0], API(parsed, environ), "Error abandoning the cleanup"
     listed = api.get(failure, _PATH).get("Cleanups") or []
     api.call(failure, "PUT", f"{_PATH}/forget", query={"id": cleanup_id})
-    say(f"Abandoned: {cleanup_id}")
-    for cleanup in listed:
-        if cleanup.get("ID") == cleanup_id and cleanup.get("Left"):
-            say("These leftovers may still exist; remove them yourself:\n\n" + _shown(cleanup))
+    found = next((each for each in listed if each.get("ID") == cleanup_id), {"ID": cleanup_id})
+    leftovers = (
+        f"\nThese leftovers may still exist; remove them yourself:\n\n{_shown(found)}" if found.get("Left") else ""
+    )
+    show(parsed, found, lambda _: f"Abandoned: {cleanup_id}{leftovers}")
 
 
 COMMANDS = (
@@ -45,7 +56,7 @@ COMMANDS = (
         words="cleanups",
         description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds. "
         "It holds back a key that the newest backups need, and leaves everything that came with a backup to you.",
-        flags=api_flags(format_flag("text", "json")),
+        flags=api_flags(DETAILED, format_flag("text", "json")),
         run=_list,
     ),
     Command(
@@ -55,7 +66,7 @@ COMMANDS = (
         description="Abandon a cleanup. Use this if the former provider is gone for good: the leader stops trying, and "
         "the command prints the leftovers.",
         example="caserver cleanups forget 3-5a1f09b2",
-        flags=api_flags(),
+        flags=api_flags(format_flag("text", "json")),
         run=_forget,
     ),
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from itertools import takewhile
@@ -12,13 +13,18 @@ from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.colour import Colour, paint
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
+from caserver.cli.lists import DETAILED, Listing, show_data, show_list
 from caserver.cli.out_files import output_file
-from caserver.cli.output import as_json, emit, escaped, format_flag, left, say, server_now, show, table
+from caserver.cli.output import as_json, emit, escaped, format_flag, left, say, server_now, table
+from caserver.cli.style import is_released
 from caserver.client import Answer
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
 from caserver.common.files import DRAFT, read_regular
 from caserver.common.text import pem
+from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import InvalidConfig
 from caserver.pki.dns_names import is_label
@@ -58,9 +64,34 @@ def _roots(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).call("Error querying CA roots", "GET", "/v1/connect/ca/roots")
     document = answer.json()
     if parsed.text("format") == "pem":
-        say("".join(_ended(root["RootCert"]) for root in document.get("Roots") or ()))
+        emit("".join(_ended(root["RootCert"]) for root in document.get("Roots") or ()))
     else:
-        show(parsed, document, lambda _: _root_table(document, answer))
+        show_list(parsed, document, lambda _: _root_table(document, answer), lambda found: _listing(found, answer))
+
+
+def _listing(document: Any, answer: Answer) -> Listing:
+    now, roots = server_now(answer.headers), document.get("Roots") or ()
+    rows = [
+        (
+            root["ID"][:ROOT_ID_SHOWN],
+            paint("active", Colour.GOOD) if root["Active"] else "former",
+            f"{root['PrivateKeyType']} {root['PrivateKeyBits']}",
+            root["NotAfter"].partition("T")[0],
+            left(root["NotAfter"], now),
+        )
+        for root in sorted(roots, key=lambda each: (not each["Active"], -each["CreateIndex"]))
+    ]
+    return Listing(
+        ("ID", "State", "Key", "Expires", "Left"),
+        rows,
+        "The CA has no root yet. Find out why with: caserver doctor",
+        [
+            f"Trust domain: {document['TrustDomain']}",
+            "To export the certificates: caserver roots -format=pem > roots.pem",
+        ]
+        if rows
+        else [],
+    )
 
 
 def _root_table(document: Any, answer: Answer) -> str:
@@ -118,9 +149,21 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
     certificate, key = _ended(document.get("CertPEM", "")), _ended(document.get("PrivateKeyPEM", ""))
     _write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
     if parsed.text("format") == "pem":
-        say(certificate + key)
+        emit(certificate + key)
     else:
-        show(parsed, document, lambda _: _leaf_table(document, answer))
+        show_data(parsed, document, lambda _: _leaf_table(document, answer))
+    if parsed.text("format") == "table" and not is_released():
+        say(f"\n{_files_text(parsed, document)}")
+
+
+def _files_text(parsed: Parsed, leaf: Any) -> str:
+    """Say which files were written, or how to get some."""
+    files = {"certificate": parsed.text("cert-out"), "private key": parsed.text("key-out")}
+    if saved := [f"the {what} to {file}" for what, file in files.items() if file]:
+        return printable(f"Saved {' and '.join(saved)}.")
+    name = re.sub(r"[^\w.-]", "_", leaf["Service"])
+    flags = f"-cert-out={name}.crt" + (f" -key-out={name}.key" if leaf.get("PrivateKeyPEM") else "")
+    return f"No file was written. To save the files, repeat the command with: {flags}"
 
 
 def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> None:
@@ -217,7 +260,7 @@ COMMANDS = (
         words="roots",
         description="Show the trust bundle. It contains every root certificate whose leaves may be in use.",
         example="caserver roots -format=pem > roots.pem",
-        flags=api_flags(_FORMAT),
+        flags=api_flags(DETAILED, _FORMAT),
         run=_roots,
     ),
     Command(
@@ -226,7 +269,10 @@ COMMANDS = (
         arguments=Kind.SERVICE,
         description="Get the certificate and private key of a service.\n\n"
         "The files replace a former leaf and its key. Anything else there is renamed to FILE.kept-1, with a warning.",
-        example="caserver cert -cert-out=web.crt -key-out=web.key web",
+        example="caserver cert web -cert-out=web.crt -key-out=web.key",
+        subject=Subject(
+            "SERVICE", "the name of the service", see="`caserver services` lists the services and their certificates."
+        ),
         flags=api_flags(
             _FORMAT,
             _CERT_OUT,

@@ -9,10 +9,12 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
+from caserver.cli.lists import Listing, by_name, show_list
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, escaped, format_flag, show, table, warn
 
 _FAILURE = "Error changing the service"
+_HEADINGS = ("Service", "Lifetime", "Granted Names")
 _FORMAT = format_flag("text", "json")
 
 
@@ -37,7 +39,12 @@ def _renew(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = API(parsed, environ).get("Error listing the services", "/v1/connect/ca/services")
-    show(parsed, document, lambda found: _table(found["Services"]) if found["Services"] else "No service has a grant.")
+    show_list(
+        parsed,
+        document,
+        lambda found: _table(found["Services"]) if found["Services"] else "No service has a grant.",
+        _listing,
+    )
     for each in escaped(document["Omitted"]):
         complain(f"Warning: leaves lack a granted name: {each}")
 
@@ -63,11 +70,20 @@ def _report(parsed: Parsed, result: Any, heading: str = "") -> None:
 
 
 def _table(grants: Iterable[Any]) -> str:
-    rows = [
-        (each["Service"], each["TTL"] or "LeafCertTTL", ", ".join([*each["DNSNames"], *each["IPAddresses"]]) or "-")
-        for each in grants
-    ]
-    return table([("Service", "Lifetime", "Granted Names"), *rows])
+    return table([_HEADINGS, *map(_row, grants)])
+
+
+def _listing(document: Any) -> Listing:
+    empty = "No service has names or a lifetime of its own. Grant them with: caserver services set SERVICE -dns=NAME"
+    return Listing(_HEADINGS, by_name(map(_row, document["Services"])), empty)
+
+
+def _row(grant: Any) -> tuple[str, ...]:
+    return (
+        grant["Service"],
+        grant["TTL"] or "LeafCertTTL",
+        ", ".join([*grant["DNSNames"], *grant["IPAddresses"]]) or "-",
+    )
 
 
 COMMANDS = (

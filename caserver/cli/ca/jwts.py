@@ -9,8 +9,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import format_flag, show, table, warn
+from caserver.cli.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
+from caserver.cli.lists import show_data
+from caserver.cli.output import format_flag, table, warn
 from caserver.pki import cloud_limits
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"
@@ -27,7 +28,7 @@ def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise UsageError("name the receiver of the token with -audience")
     body = json.dumps({"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None})
     answer = API(parsed, environ).call("Error getting the token", "PUT", "/v1/connect/ca/jwt", body=body.encode())
-    show(parsed, answer.json(), lambda found: str(found["Token"]))
+    show_data(parsed, answer.json(), lambda found: str(found["Token"]))
     warn([*_cloud_warnings(answer.json(), audiences)])
 
 
@@ -67,7 +68,7 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _report(parsed: Parsed, issuer: Any) -> None:
-    show(parsed, issuer, _text)
+    show_data(parsed, issuer, _text)
     warn(issuer["Warnings"])
 
 
@@ -90,7 +91,10 @@ COMMANDS = (
         arguments=Kind.SERVICE,
         description="Print a JWT-SVID of a service. It needs the permission of a leaf. Whoever has the token can use it "
         "until it expires.",
-        example="caserver jwt -audience=billing web",
+        example="caserver jwt web -audience=billing",
+        subject=Subject(
+            "SERVICE", "the name of the service", see="`caserver jwt-issuer -h` has the commands for keys and settings."
+        ),
         flags=api_flags(
             Flag(
                 "audience",

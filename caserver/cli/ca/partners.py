@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.partner_sources import source_lines
+from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, emit, format_flag, say, show, table, warn
+from caserver.cli.lists import DETAILED, Listing, by_name, relative, show_data, show_list
+from caserver.cli.output import as_json, emit, format_flag, server_now, table, warn
 
 _PARTNERS = "/v1/connect/ca/partners"
 _FORMAT = format_flag("text", "json")
@@ -36,7 +39,8 @@ def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise CommandFailed(
             "This server has no HTTPS, so no partner can reach it\nSet tls { auto = true } on every server"
         )
-    say(str(replace(parse_partner(text), servers=servers)) if servers else text)
+    text = str(replace(parse_partner(text), servers=servers)) if servers else text
+    show_data(parsed, {"String": text}, lambda _: text)
 
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -86,7 +90,37 @@ def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
         blocks = ("\n  ".join((f"{name}:", *source_lines(each))) for name, each in sources)
         return "\n".join((_text(found["Partners"]).rstrip("\n"), "", *blocks))
 
-    show(parsed, api.get("Error listing the partners", _PARTNERS), as_text)
+    answer = api.call("Error listing the partners", "GET", _PARTNERS)
+    show_list(parsed, answer.json(), as_text, lambda found: _listing(found["Partners"], server_now(answer.headers)))
+
+
+def _listing(partners: list[Any], now: datetime | None) -> Listing:
+    rows = (
+        (
+            each["TrustDomain"],
+            ", ".join(each["Services"]),
+            paint("failing", Colour.BAD) if each["Error"] else paint("ok", Colour.GOOD),
+            relative(each["FetchedAt"], now),
+            _trust(each),
+        )
+        for each in partners
+    )
+    errors = [_problem(each) for each in partners if each["Error"]]
+    return Listing(
+        ("Trust Domain", "Services", "State", "Fetched", "Trusts Us"),
+        by_name(rows),
+        "There is no partner. Add one with: caserver partners add -service=NAME @FILE",
+        [*errors, "`caserver partners -detailed` shows addresses and fingerprints."] if partners else [],
+        prose=("Services",),
+    )
+
+
+def _trust(partner: Any) -> str:
+    return ", ".join(partner["Behind"]) or {True: "yes", False: "no", None: "unknown"}[partner["TrustsUs"]]
+
+
+def _problem(partner: Any) -> str:
+    return f"Problem of the last fetch from {partner['TrustDomain']}: {partner['Error']}"
 
 
 def _own(api: API, listed: Any) -> dict[str, Any]:
@@ -120,7 +154,7 @@ def _path(parsed: Parsed) -> str:
 
 
 def _report(parsed: Parsed, result: Any, text: Callable[[Any], str] = lambda partner: _text([partner])) -> None:
-    show(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
+    show_data(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
     warn(result["Warnings"])
 
 
@@ -131,11 +165,10 @@ def _services_text(partner: Any) -> str:
 def _text(partners: Iterable[Any]) -> str:
     rows, errors = [("Trust Domain", "Profile", "Roots", "JWT Keys", "Fetched", "Trusts Us", "Services")], ""
     for each in partners:
-        trust = ", ".join(each["Behind"]) or {True: "yes", False: "no", None: "unknown"}[each["TrustsUs"]]
         counts = str(len(each["Roots"])), str(len(each["JWTKeyIDs"]))
         services = ", ".join(each["Services"]) or "-"
-        rows.append((each["TrustDomain"], each["Profile"], *counts, each["FetchedAt"] or "-", trust, services))
-        errors += f"\nProblem of the last fetch from {each['TrustDomain']}: {each['Error']}" if each["Error"] else ""
+        rows.append((each["TrustDomain"], each["Profile"], *counts, each["FetchedAt"] or "-", _trust(each), services))
+        errors += f"\n{_problem(each)}" if each["Error"] else ""
     return table(rows) + errors
 
 
@@ -154,7 +187,8 @@ COMMANDS = (
                 Takes.VALUES,
                 "address",
                 kind=Kind.ADDRESS,
-            )
+            ),
+            _FORMAT,
         ),
         run=_string,
     ),
@@ -224,9 +258,9 @@ COMMANDS = (
     ),
     Command(
         words="partners",
-        description="List the partners: their services, the last fetch, and whether they have this cluster's bundle. "
-        "Addresses and fingerprints follow; a partner finds the same ones under `This cluster` in its own list.",
-        flags=api_flags(_FORMAT),
+        description="List the other trust domains that services of this cluster accept. The long form also shows "
+        "addresses and fingerprints. To verify them, compare them with the block `This cluster` in the partner's own list.",
+        flags=api_flags(DETAILED, _FORMAT),
         run=_list,
     ),
 )

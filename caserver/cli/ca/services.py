@@ -7,16 +7,19 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import DRY_RUN, Command, Kind, Parsed, UsageError
-from caserver.cli.output import format_flag, show
+from caserver.cli.lists import show_data
+from caserver.cli.output import format_flag
 
 
 def _deny(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    show(parsed, _changed(parsed, environ, "deny"), lambda found: _denied(found, planned=parsed.switch(DRY_RUN.name)))
+    show_data(
+        parsed, _changed(parsed, environ, "deny"), lambda found: _denied(found, planned=parsed.switch(DRY_RUN.name))
+    )
 
 
 def _allow(parsed: Parsed, environ: Mapping[str, str]) -> None:
     verb = "would get" if parsed.switch(DRY_RUN.name) else "gets"
-    show(parsed, _changed(parsed, environ, "allow"), lambda found: f"{found['Service']} {verb} new leaves again.")
+    show_data(parsed, _changed(parsed, environ, "allow"), lambda found: f"{found['Service']} {verb} new leaves again.")
 
 
 def _changed(parsed: Parsed, environ: Mapping[str, str], verb: str) -> Any:
