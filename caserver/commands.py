@@ -46,6 +46,7 @@ ROWS = (
     # Look
     Row("status", "connect ca status", "ca.status"),
     Row("doctor", "connect ca doctor", "ca.doctor"),
+    Row("ui", "", "ui"),
     Row("forecast", "connect ca forecast", "ca.forecast"),
     Row("review", "operator review", "review"),
     *_kept("audit", "audit verify"),
