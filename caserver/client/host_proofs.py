@@ -1,4 +1,8 @@
-"""Exchanges proofs of a host for tokens, also while a clock is wrong or after an answer was lost."""
+"""Exchanges proofs of a host for tokens, also while a clock is wrong or after an answer was lost.
+
+If the servers refuse the time of a proof, the host repeats the proof with the time of the leader. It does so only over
+verified HTTPS, and at most ten minutes ahead of its own clock. Otherwise an impostor could collect proofs for later use.
+"""
 
 from __future__ import annotations
 

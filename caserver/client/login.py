@@ -3,6 +3,9 @@
 ``Login`` keeps one token and replaces it at half of its life, when a call asks for it. Threads can share it.
 
 A token has the permissions of the time of its login. So a refusal causes earlier logins, which become rarer while it lasts.
+
+The pause before an early login is a quarter of the time since the first refusal, and at least 5 seconds. A client holds at
+most two tokens: it logs the older token out first, because the servers limit the tokens of one subject.
 """
 
 from __future__ import annotations

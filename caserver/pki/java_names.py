@@ -2,6 +2,10 @@
 
 Go and OpenSSL judge a name by each CA above it. Java first combines the constraints of all these CAs, and can lose
 permitted names on the way.
+
+Java also applies DNS constraints to a common name that looks like a host name, such as ``MeshCA``, unless the certificate
+has a DNS name. So generated intermediates have spaces in their names, and a cross-signed root gets a permitted DNS name if
+necessary.
 """
 
 from __future__ import annotations

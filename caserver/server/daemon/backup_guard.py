@@ -1,6 +1,11 @@
 """Stops a server whose own backups contradict its data directory, because that was lost or replaced by an older copy.
 
 Only backups with the name of this server count, and only those that a restore accepts. Indexes decide, never a clock.
+
+There are three contradictions. The directory has no CA, and the server neither joins a cluster nor restores a backup. Or a
+backup has a higher index than the cluster, and no restore or import explains that. Or a folder of ``init -restore`` is used
+again after later changes. A new, restored or imported directory lists the backups that it found in its file
+``earlier-backups``; those backups do not count.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The files of automatic backups: ``<time>-<server>-<CA>-<number>.snap``. Every call may block on the disk."""
+"""The files of automatic backups: ``<time>-<server>-<CA>-<number>.snap``. Every call may block on the disk.
+
+A restored cluster continues the numbers of its backup. The last file from before the restore gets the suffix
+``-before-restore``, and is never removed. An empty cluster counts as another CA, even with the same trust domain, so that
+its files cannot push out those of the real CA.
+"""
 
 from __future__ import annotations
 

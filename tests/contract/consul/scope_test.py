@@ -53,4 +53,4 @@ def test_every_difference_is_in_use() -> None:
 @pytest.mark.parametrize("each", [*DIFFERENCES, *LOGIN_DIFFERENCES], ids=lambda each: each.recordings[0])
 def test_the_manual_lists_every_difference(each: Difference) -> None:
     for reason in each.reason.split("; "):
-        assert reason in MANUAL
+        assert reason in MANUAL or reason[0].upper() + reason[1:] in MANUAL

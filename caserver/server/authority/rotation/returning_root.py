@@ -2,6 +2,11 @@
 
 The leader's clock alone does not decide that. The new intermediate must begin after the last of them ends, so the clock
 of the root's owner agrees, and no verifier accepts both.
+
+A root never returns if the cluster or its Vault has signed with the root's own key. A root that has cross-signed another
+barred root must wait until that certificate expires. Records from before cluster level 3 may be incomplete: a root that had
+50 certificates below it then, or that named the trust domain in a URI, never returns. The keys of former intermediates stay
+barred after a return.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 Each request reads from the state what is left, and takes the steps that are possible now. So any leader continues, and a
 repeated request has no second effect. A step needs the evidence that the holders have followed the former one, and so does
 the end. The caller waits in between.
+
+A second revocation joins an unfinished revocation, and rotates again. A request for the same host or token only continues
+the unfinished revocation. After the end, that request starts a new revocation only if another host or token was deleted
+since the beginning. A revocation is refused while the leader reports ``ClockSkew``, because the clock decides which leaves
+are still valid.
 """
 
 from __future__ import annotations

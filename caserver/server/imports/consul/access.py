@@ -2,6 +2,10 @@
 
 A token comes with all its rules, or not at all. Any missing rule could give it more permissions: even ``read`` limits a
 ``write`` on a shorter prefix, and the default policy ``allow``.
+
+A token is also left out if its meaning is unclear: it has an unknown member or template, the same template for this
+datacenter and only for others, or ``"Write"`` in one policy and ``read`` for the same name in another policy. If the
+anonymous token cannot come along, it is denied everything.
 """
 
 from __future__ import annotations

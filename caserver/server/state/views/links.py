@@ -5,6 +5,10 @@ So a chain is one valid path to a listed root until its leaf expires. A link tha
 its holders renew just before it ends.
 
 ``apply`` must not use this module: certificates are parsed here.
+
+New leaves come without a link in its last ten minutes. Caches renew their leaves then, and ``X-Caserver-Renew-After`` tells
+clients that time. A link is too short if Consul or an earlier release made it, if its issuer expires, or if ``LeafCertTTL``
+was raised after the rotation.
 """
 
 from __future__ import annotations
