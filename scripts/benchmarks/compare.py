@@ -13,6 +13,10 @@ The servers of --hsm have their CA key in one token of SoftHSM. Its ratio is the
 from the built-in provider. Its processor time includes the processes of the module.
 
 A refused or broken request, a timeout or an invalid certificate ends the benchmark.
+
+The requests use plain HTTP, and no limit of CSRs is set. One core of the leader limits signing. Over a single connection,
+each CSR waits for a commit of its own, which takes more than half of its time. For --package, the ratio is the speed of
+this installation divided by that of the package.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Decides from the evidence whether a revocation may take its next step. Pure functions."""
+"""Decides from the evidence whether a revocation may take its next step. Pure functions.
+
+Some holders cannot confirm a step, so they get a fixed time after the rotation. That time is at least 30 seconds if there
+is a partner or a holder that cannot report, or if an honest machine may not be known yet, as after a restore. It is 75
+seconds if programs poll the SPIFFE bundle.
+"""
 
 from __future__ import annotations
 
