@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 from caserver.cli.colour import padded, plain, rendered
 from caserver.cli.flags import Flag, Parsed
+from caserver.cli.progress import write_above
 from caserver.cli.style import respelled
 from caserver.common.text.quoting import printable, printable_lines
 
@@ -41,7 +42,7 @@ def complain(text: str) -> None:
 
 
 def _write(text: str, stream: TextIO) -> None:
-    stream.write(rendered(printable_lines(text.removesuffix("\n") + "\n"), stream))
+    write_above(rendered(printable_lines(text.removesuffix("\n") + "\n"), stream), stream)
 
 
 def warn(warnings: list[str]) -> None:
@@ -116,6 +117,11 @@ def left(not_after: str, now: datetime | None) -> str:
         if count or parts:
             parts.append(f"{count}{unit}")
     return " ".join(parts[:2])
+
+
+def counted(number: int, noun: str, plural: str = "") -> str:
+    """Return a number with its noun: ``1 host``, ``2 hosts``."""
+    return f"{number} {noun if number == 1 else plural or f'{noun}s'}"
 
 
 def warn_of_even_servers(count: int) -> None:

@@ -13,13 +13,14 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from caserver.cli import places
+from caserver.cli import places, progress
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.machine import execute
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.output import complain, say
+from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.common.files import replacing
@@ -255,6 +256,10 @@ class _Change:
 
     def _wait(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
         """Return the keyring once it shows the event. Outages of the servers only delay that."""
+        with progress.shown_on(sys.stderr):
+            return self._poll(event, has_happened)
+
+    def _poll(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
         from caserver.client.servers import is_outage  # noqa: PLC0415 - loads the certificate library
 
         began, is_told = _now(), False
@@ -271,7 +276,9 @@ class _Change:
             waited = _now() - began
             if waited > self._timeout:
                 raise CommandFailed(f"Gave up waiting for {event}.\n{problem or _obstacle(keyring)}\n{_AGAIN}")
-            if waited > _SLOW_POLL and not is_told:
+            if waited > _SLOW_POLL and not is_released():
+                progress.update(f"Waiting for {event} ({waited:.0f} s)", line=f"Waiting for {event}")
+            elif waited > _SLOW_POLL and not is_told:
                 is_told = True
                 complain(f"Waiting for {event}")
             pause(_SLOW_POLL if len(keyring.get("HostsBehind", ())) > _MANY_HOSTS else _POLL)

@@ -3,6 +3,15 @@
 from __future__ import annotations
 
 import time
+from datetime import UTC, datetime
+
+# Codes of /v1/status/ready that a new cluster has until its first election is over.
+STARTING = frozenset({"NoLeader", "NotFounded", "NotAVoter", "CANotInitialized", "ServerUnreachable"})
+
+
+def local_time() -> datetime:
+    """Return the time by the clock of this machine. ``SystemClock`` would load asyncio, which is slow."""
+    return datetime.now(UTC)
 
 
 def pause(seconds: float) -> None:

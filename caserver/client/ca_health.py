@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from caserver.common.text.fields import go_duration
-from caserver.pki.diagnosis import Check
+from caserver.pki.checks import Check
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _SERVERS_MIN = 3

@@ -7,9 +7,10 @@ from math import ceil
 from typing import Any
 
 from caserver.common.text.quoting import first_few
-from caserver.pki.diagnosis import Check
+from caserver.pki.checks import Check
 
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
+AGENT_PAUSE = 5.0  # seconds that a workload agent waits between two reloads; its own module loads slowly
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
 _IN_SECONDS = 180  # longer durations are shown in minutes
 _SEE = "see: caserver connect ca leaves -root=former"

@@ -22,6 +22,7 @@ from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
+from caserver.pki.checks import SKEW_MAX, Check, check_clock, check_service_names  # noqa: F401 - releases had all here
 from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
 from caserver.pki.given_chain import key_usage_fault
@@ -29,11 +30,8 @@ from caserver.pki.granted_names import by_kind, host_names
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
-from caserver.pki.spiffe import PORTABLE_NAME, ServiceID, is_chosen, parse_service_uri
+from caserver.pki.spiffe import ServiceID, is_chosen, parse_service_uri
 
-SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
-
-_NAMES_SHOWN = 5
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=leaf.crt -key-out=leaf.key"
@@ -41,16 +39,6 @@ _BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 # Errors of OpenSSL for an answer without TLS; the name depends on its version.
 _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
-
-
-class Check(Struct, frozen=True, rename="pascal"):
-    """Result of one check."""
-
-    name: str
-    result: str  # a fact, or the problem
-    remedy: str = ""  # what to do; empty if nothing is wrong
-    fails_at: datetime | None = None  # when the problem makes something fail; it may be past
-    is_warning: bool = False  # the problem concerns only some programs, and fails no check
 
 
 class Root(Struct, frozen=True):
@@ -93,16 +81,6 @@ class TrustBundle(Struct, frozen=True):
             found += [root for root in self.roots if root not in found and leads_to(each, load_certificate(root.pem))]
             reached += [hop for hop in chain if hop not in reached and leads_to(each, hop)]
         return [root for root in found if unexpired([root.pem], at)]
-
-
-def check_clock(here: datetime, server: datetime) -> Check:
-    """Compare the clock of this machine with that of the CA."""
-    skew = here - server
-    if abs(skew) <= SKEW_MAX:
-        return Check("clock", "this machine and the CA have the same time")
-    difference = f"{abs(skew).total_seconds():.0f} s {'ahead of' if skew > timedelta() else 'behind'}"
-    problem = f"the clock of this machine is {difference} the CA: good certificates look invalid here"
-    return Check("clock", problem, "run NTP on this machine; if its time is right, correct the CA servers", server)
 
 
 def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
@@ -194,15 +172,6 @@ def check_certificate(
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
         checks += [*check_service_names([service]), *_check_server_name(leaf, server_name)]
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
-
-
-def check_service_names(services: Iterable[str]) -> list[Check]:
-    """Return a warning if SPIFFE does not allow some of these names."""
-    odd = [f'"{each}"' for each in services if not PORTABLE_NAME.fullmatch(each)]
-    shown = ", ".join(odd[:_NAMES_SHOWN]) + (f" and {len(odd) - _NAMES_SHOWN} more" if odd[_NAMES_SHOWN:] else "")
-    problem = f"strict SPIFFE libraries reject the leaves of these services: {shown}"
-    remedy = "use only letters, digits, dots, hyphens and underscores in names"
-    return [Check("names", problem, remedy, is_warning=True)] if odd else []
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:

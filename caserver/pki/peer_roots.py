@@ -16,7 +16,8 @@ from caserver.common.text.forms import certificates
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
-from caserver.pki.diagnosis import Check, Root, TrustBundle
+from caserver.pki.checks import Check
+from caserver.pki.diagnosis import Root, TrustBundle
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 Credential = tuple[Chain, Secret]  # with its key

@@ -99,6 +99,7 @@ OWNERS = {
 }
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}
 AMBIENT_OWNERS = {
+    "caserver.cli.colour",  # its random word never appears in the output
     "caserver.cli.waiting",  # commands take its function as an argument, so tests pass their own
     "caserver.client.client",  # small commands must not load the environment with its certificate library
     "caserver.client.condition",

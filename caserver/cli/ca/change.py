@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
+from caserver.cli import progress
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.follow import follow, holders_of, is_done
-from caserver.cli.ca.holders import say_now
+from caserver.cli.ca.holders import say_now, warning, with_short_ids
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, emit, escaped, format_flag, say, table
+from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.common.text import forms, untrusted_json
@@ -25,11 +28,17 @@ _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets 
 _WARNING_WAIT = 5  # seconds in which an operator can stop a withdrawal
 _AFTERWARDS = "after the withdrawal"  # in warnings that are advice for later
 _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level
+_ROTATED = "Root rotated!"
 _PLAN = "/v1/connect/ca/plan"
 _FAILURE = "Error setting CA configuration"
 _NUMBER = re.compile(r"(0|[1-9][0-9]*)(\.[0-9]+)?")
 _SECRET_KEY = re.compile(r"(?:authmethod\.params\.)?(?:token|privatekey|secretid|password|jwt)\b")  # folded
 _PEM_KEYS = ("rootcert", "privatekey", "cacert")  # folded
+_RESTARTS = ("Programs that read roots only at their start", "Otherwise they reject leaves")  # two effects of a plan
+_RESTART = (
+    "restart programs that read roots only at their start, such as etcd and Mosquitto.\n"
+    "         Otherwise they will reject new leaves. exec_roots can do it: caserver help workload"
+)
 _WORDS = {"": None, "true": True, "false": False}
 
 
@@ -73,8 +82,8 @@ def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
         query["subject"] = parsed.text("subject")
     made = API(parsed, environ).call("Error with the CSR", "PUT", "/v1/connect/ca/csr", query=query).json()
     say(made["CSR"].rstrip() or "CSR discarded!")
-    for warning in made.get("Warnings") or ():
-        complain(f"Warning: {warning}")
+    for each in made.get("Warnings") or ():
+        complain(warning(each))
     return 0
 
 
@@ -97,12 +106,22 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if not parsed.switch(_WAIT.name) or parsed.switch(DRY_RUN.name):
-        return _change(parsed, environ, "rotate", "Root rotated!")
-    read = partial(holders_of, API(parsed, environ))
+        return _change(parsed, environ, "rotate", _ROTATED)
+    read, is_json = partial(holders_of, API(parsed, environ)), parsed.text("format") == "json"
     read()  # a server or token that cannot follow the rotation must not begin it
-    if code := _change(parsed, environ, "rotate", "Root rotated!"):
+    notes: list[str] = []
+    if code := _report(parsed, _send(parsed, environ, "rotate"), _ROTATED, dry_run=False, later=notes):
         return code
-    return 0 if is_done(follow(read, complain if parsed.text("format") == "json" else say_now)) else 1
+    try:
+        with progress.shown_on(sys.stderr if is_json else sys.stdout):
+            return 0 if is_done(follow(read, complain if is_json else say_now)) else 1
+    except KeyboardInterrupt:
+        if not is_released():
+            complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
+        raise
+    finally:
+        if notes:
+            say("\n".join(["", *notes]))
 
 
 def _distrust(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -157,16 +176,18 @@ def patiently(send: Callable[[], Answer], pause: Callable[[float], None]) -> Ans
 
 def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, body: bytes | None = None) -> int:
     """Do a change other than of settings; an argument is a root."""
-    dry_run = parsed.switch(DRY_RUN.name)
-    query = {"plan": "true"} if dry_run else {}
+    return _report(parsed, _send(parsed, environ, verb, body), done, dry_run=parsed.switch(DRY_RUN.name))
+
+
+def _send(parsed: Parsed, environ: Mapping[str, str], verb: str, body: bytes | None = None) -> Answer:
+    query = {"plan": "true"} if parsed.switch(DRY_RUN.name) else {}
     if parsed.switch(_FORCE_FLAG.name):
         query["without-cross-signing"] = "true"
     if parsed.switch(_ALLOW_WITHDRAWN.name):
         query[_ALLOW_WITHDRAWN.name] = "true"
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
-    answer = API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
-    return _report(parsed, answer, done, dry_run=dry_run)
+    return API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
 
 
 def _require_settings(words: Sequence[str]) -> None:
@@ -246,13 +267,21 @@ def _configuration_body(text: str, *, force: bool) -> str:
     return json.dumps(body, separators=(",", ":"), ensure_ascii=False) + "\n"
 
 
-def _report(parsed: Parsed, answer: Answer, done: str, *, dry_run: bool) -> int:
-    """Print a plan or what was done; return 1 if the change would be refused."""
+def _report(parsed: Parsed, answer: Answer, done: str, *, dry_run: bool, later: list[str] | None = None) -> int:
+    """Print a plan or what was done; return 1 if the change would be refused.
+
+    With ``later``, a short name adds the warnings of a rotation to that list, and the caller prints them after its wait.
+    """
     plan: dict[str, Any] = answer.json() if answer.body else {}  # Consul answers without a body
     if parsed.text("format") == "json":
         emit(as_json(plan))
     elif plan.get("Faults"):
         say("This change would be refused:\n\n" + "\n".join(plan["Faults"]))
+    elif plan.get("Rotation") and not (dry_run or is_released()):
+        lines, notes = _rotated(escaped(plan), done)
+        say_now("\n".join([*lines, *(["", *notes] if notes and later is None else [])]))
+        if later is not None:
+            later += notes
     else:
         head = "Nothing has changed yet. The plan:" if dry_run else done
         if plan.get("Effect") == "nothing":
@@ -260,6 +289,23 @@ def _report(parsed: Parsed, answer: Answer, done: str, *, dry_run: bool) -> int:
             head = unchanged if dry_run else f"{done}\n\n{unchanged}"  # scripts look for Consul's line
         say("\n".join([head, *_details(escaped(plan), dry_run=dry_run)]))
     return 1 if plan.get("Faults") else 0
+
+
+def _rotated(plan: Mapping[str, Any], done: str) -> tuple[list[str], list[str]]:
+    """Return what a finished change of the root has done, and its warnings."""
+    rotation, seconds = plan["Rotation"], plan["Rotation"]["ReissueSeconds"]
+    roots = with_short_ids(f"{rotation['FromRootID'] or '(none)'} -> {rotation['ToRootID']}")
+    lines = [f"Root rotated: {roots}"]
+    if done != _ROTATED:  # the user may not expect a new root
+        changes = [table([_change_row(each) for each in plan["Changes"]]).rstrip()] if plan["Changes"] else []
+        lines = [done, *changes, *lines, f"Reason: {plan['Reason']}"]
+    if rotation["Leaves"]:
+        lines.append(f"Running services get new leaves within {seconds} s.")
+    if rotation["OldRootRemovedAt"]:
+        lines.append(f"The old root stays trusted until {rotation['OldRootRemovedAt']}.")
+    effects = [each for each in plan["Effects"] if not each.startswith(_RESTARTS)]
+    restarts = [_RESTART] if effects != plan["Effects"] else []
+    return lines + effects, [warning(each) for each in (*plan["Warnings"], *restarts)]
 
 
 def _details(plan: Mapping[str, Any], *, dry_run: bool) -> list[str]:

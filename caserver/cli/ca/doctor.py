@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import datetime
-from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.checkup import Checkup, as_documents, label
 from caserver.cli.ca.connect_ca import text_of
-from caserver.cli.ca.issuer_check import check_issuer
-from caserver.cli.ca.notices import check_inherited_tokens, health_document
+from caserver.cli.ca.first_election import wait_for_first_election
+from caserver.cli.ca.notices import health_document
+from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
-from caserver.cli.output import format_flag, left, server_now, show
-from caserver.cli.upgrade import NoLevels, read_upgrade
-from caserver.client import UnexpectedResponse
+from caserver.cli.output import counted, format_flag, left, show
+from caserver.cli.style import is_released
 from caserver.common.text.fields import Secret
 
 if TYPE_CHECKING:
@@ -24,29 +25,21 @@ if TYPE_CHECKING:
     from caserver.pki.diagnosis import Check, TrustBundle
 
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
-_PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 _ASKING = 5  # seconds by which a later answer of the server is ahead of the first one
 
 
 def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    # Imported here because they load cryptography, which is slow.
-    from msgspec.json import decode  # noqa: PLC0415
-    from msgspec.structs import replace  # noqa: PLC0415
-
-    from caserver.common.environment import SystemClock  # noqa: PLC0415
-    from caserver.pki import diagnosis  # noqa: PLC0415
+    from caserver.pki import diagnosis  # noqa: PLC0415 - loads the certificate library, which is slow
 
     _check_flags(parsed)
-    api, here = API(parsed, environ), SystemClock().now()
-    # Stale, because a CA without a leader or a root is checked, too.
-    answer = api.call("Error reading the trust bundle", "GET", "/v1/connect/ca/roots", query={"stale": ""})
-    bundle, now = decode(answer.body, type=diagnosis.TrustBundle), server_now(answer.headers) or here
-    if bundle.roots:
-        bundle = replace(bundle, cluster_id=str(answer.json()["Roots"][0].get("ExternalTrustDomain", "")))
-    checks = [diagnosis.check_clock(here, now)]
+    api = API(parsed, environ)
+    if not (is_released() or any(map(parsed.text, _SUBJECTS))):
+        wait_for_first_election(api)
+    checkup = Checkup(api)
+    answer, bundle, now, checks = checkup.roots, checkup.bundle(), checkup.now, [checkup.clock]
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
     if not bundle.roots or not any(map(parsed.text, _SUBJECTS)):
-        checks += [diagnosis.check_bundle(bundle, now), *_check_cluster(api, now, has_root=bool(bundle.roots))]
+        checks += [diagnosis.check_bundle(bundle, now), *checkup.check_cluster()]
     elif parsed.text("tls"):
         checks += _check_service(parsed, key, _with_distrusted(api, bundle), now)
     elif parsed.text("cert"):
@@ -80,107 +73,9 @@ def _check_flags(parsed: Parsed) -> None:
 
 def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
     """Mark the roots that ``ready`` reports as distrusted; it needs no token."""
-    from msgspec.structs import replace  # noqa: PLC0415 - as above
-
     problems = health_document(api, "/v1/status/ready")["Degraded"] if len(bundle.roots) > 1 else ()
     reasons = " ".join(each["Reason"] for each in problems if each["Code"] == "RootDistrusted")
     return replace(bundle, distrusted=tuple(root.id for root in bundle.roots if root.id in reasons))
-
-
-def _check_cluster(api: API, now: datetime, *, has_root: bool) -> list[Check]:
-    from caserver.client import ca_health  # noqa: PLC0415 - as above
-    from caserver.client.servers import is_unknown_token  # noqa: PLC0415
-    from caserver.pki.diagnosis import Check, check_service_names  # noqa: PLC0415
-
-    problems = health_document(api, "/v1/status/ready")["Degraded"]
-    is_led = all(each["Code"] != "NoLeader" for each in problems)
-    query = {} if is_led else {"stale": ""}  # a server without a leader would wait for an election
-    try:
-        health = health_document(api, "/v1/operator/autopilot/health", **query)
-        forecast = health_document(api, "/v1/connect/ca/forecast", **query)
-        releases = []
-        with contextlib.suppress(NoLevels):
-            releases = [ca_health.check_releases(read_upgrade(api, **query))]
-    except CommandFailed as exc:
-        remedy = "try again, with a token that has operator:read: -token-file=FILE"
-        if is_unknown_token(exc.__cause__):
-            remedy += "; if the token is right, the servers may have started empty: caserver help restore"
-        return [Check("CA", str(exc), remedy), *ca_health.check_problems("this server", problems)]
-    known = health.get("Degraded", [])  # by the leader; it alone watches the provider
-    covered = {"ServerUnreachable", *ca_health.NAMED_FOR_OPERATORS.intersection(each["Code"] for each in known)}
-    problems = [each for each in problems if each not in known and each["Code"] not in covered]
-    return [
-        *ca_health.check_servers(health),
-        *releases,
-        *(ca_health.check_problems("CA", known) if is_led else ()),
-        *ca_health.check_problems("this server", problems),
-        *ca_health.check_expiry(forecast),
-        *ca_health.check_secret(_keyring(api)),
-        *check_service_names(_services(api)),
-        *ca_health.check_production(health, _settings(api)),
-        *_check_hosts(api),
-        *check_inherited_tokens(api),
-        *check_issuer(api),
-        *(ca_health.check_cleanups(_cleanups(api), known) if is_led else ()),
-        *(_check_holders(api, now, query) if has_root else ()),
-    ]
-
-
-def _check_holders(api: API, now: datetime, query: Mapping[str, str]) -> list[Check]:
-    """Check the holders, and the time of a revocation; nothing on a server that is too old to know them."""
-    from caserver.cli.ca.revoke import SETTLE  # noqa: PLC0415 - as above
-    from caserver.client.holder_health import check_holders, check_revocation  # noqa: PLC0415
-    from caserver.host.workload.commands import PAUSE  # noqa: PLC0415
-    from caserver.pki.diagnosis import Check  # noqa: PLC0415
-
-    try:
-        found = api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
-    except CommandFailed as exc:
-        if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.status == HTTPStatus.NOT_FOUND:
-            return []
-        return [Check("holders", f"not checked: {exc}", "try again", is_warning=True)]
-    return [*check_holders(found, now), check_revocation(found, settle=SETTLE, pause=PAUSE)]
-
-
-def _check_hosts(api: API) -> list[Check]:
-    """Check the hosts; nothing without ACLs or acl:read, or on a server of a former release."""
-    from caserver.client.ca_health import check_hosts  # noqa: PLC0415 - as above
-
-    with contextlib.suppress(CommandFailed):
-        return check_hosts(api.get("", "/v1/acl/hosts/status", stale=""))
-    return []
-
-
-def _settings(api: API) -> Any:
-    """Return the settings of the server that answers; none without the permission."""
-    with contextlib.suppress(CommandFailed):
-        answer = api.call("", "GET", "/v1/agent/self")
-        return answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
-    return {}
-
-
-def _cleanups(api: API) -> Any:
-    """Return the pending cleanups; none if the server cannot list them."""
-    with contextlib.suppress(CommandFailed):
-        return api.get("", "/v1/connect/ca/cleanup").get("Cleanups") or ()
-    return ()
-
-
-def _keyring(api: API) -> Any:
-    """Return the keys of the cluster secret; none if the server cannot show them."""
-    with contextlib.suppress(CommandFailed):
-        return api.get("", "/v1/operator/keyring", stale="")
-    return {}
-
-
-def _services(api: API) -> Iterator[str]:
-    """Yield the names of services with live leaves; none if the server cannot list them."""
-    with contextlib.suppress(CommandFailed):
-        for offset in range(0, _SERVICES_MAX, _PAGE):
-            page = api.get("", "/v1/connect/ca/leaves", stale="", limit=str(_PAGE), offset=str(offset))["Leaves"]
-            yield from (each["Service"] for each in page)
-            if len(page) < _PAGE:
-                return
 
 
 def _read(parsed: Parsed, flag: str) -> str:
@@ -255,18 +150,27 @@ def _connect(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> tupl
 
 def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
     """Print the checks and return the exit code."""
-    from msgspec import to_builtins  # noqa: PLC0415 - as above
-
     healthy = not any(each.remedy and not each.is_warning for each in checks)
-    document = {"Healthy": healthy, "Checks": to_builtins(checks)}
-    show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks))
+    document = {"Healthy": healthy, "Checks": as_documents(checks)}
+    show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks) + _verdict(checks))
     return 0 if healthy else 1
+
+
+def _verdict(checks: list[Check]) -> str:
+    if is_released():
+        return ""
+    warnings = sum(each.is_warning for each in checks)
+    if failures := sum(bool(each.remedy) for each in checks if not each.is_warning):
+        text = counted(failures, "problem") + (f" and {counted(warnings, 'warning')}" if warnings else "")
+        return f"\n{paint(f'Found {text}.', Colour.BAD)} Each line with -> says what to do.\n"
+    if warnings:
+        return f"\n{paint('No check has failed', Colour.WARNING)}, but read the {counted(warnings, 'warning')} above.\n"
+    return f"\n{paint('All checks have passed.', Colour.GOOD)}\n"
 
 
 def _lines(check: Check, now: datetime) -> str:
     """Return one line for a check, and a second one with the remedy if something is wrong."""
-    verdict = "WARN" if check.is_warning else "FAIL" if check.remedy else "OK"
-    text = f"{verdict:6}{check.name:13}{_one_line(check.result)}"
+    text = f"{padded(label(check), 6)}{check.name:13}{_one_line(check.result)}"
     if check.fails_at is not None:
         is_broken = (check.fails_at - now).total_seconds() <= _ASKING
         text += " (broken now)" if is_broken else f" (breaks in {left(check.fails_at.isoformat(), now)})"

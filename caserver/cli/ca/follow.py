@@ -6,11 +6,14 @@ from collections.abc import Callable
 from http import HTTPStatus
 
 from caserver.cli.api import API
-from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently
+from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, warning
+from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import escaped
+from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse
+from caserver.client.holder_health import check_unattended
 
 _GOES_ON = "The rotation goes on; see: caserver connect ca status"
 _FOLLOW = "Apply the remedies; no further rotation is needed. To follow the holders, run:\n  caserver connect ca status -watch"
@@ -31,8 +34,6 @@ def holders_of(api: API) -> Report:
 
 def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Callable[[float], None] = pause) -> Report:
     """Return the holders when none is behind or unknown, or when they have stalled. Print the result."""
-    from caserver.client.holder_health import check_unattended  # noqa: PLC0415 - it loads cryptography, which is slow
-
     report = persistently(read, pause, _GOES_ON)
     wait = Wait(report, pause, tell, set())
     while not wait.has_stalled and (report["Moving"] or not is_done(report)):
@@ -43,12 +44,16 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
         [each for each in shown["Holders"] if each["IsBehind"]], shown["HoldersBehind"], "Holder that is behind"
     )
     unknown = [f"It is unknown who else needs the old root: {shown['Unknown']}."] if shown["Unknown"] else []
-    warnings = [f"Warning: {each.result}; {each.remedy}." for each in check_unattended(shown)]
+    warnings = [warning(f"{each.result}; {each.remedy}.") for each in check_unattended(shown)]
     head = (
         "No holder is behind." if is_done(report) else "Not finished: the new root is active, but holders are behind."
     )
     after = [] if is_done(report) else [_FOLLOW]
-    tell("\n\n".join([f"\n{head}", *counts(shown), *behind, *unknown, *warnings, *after]))
+    summary = [head, *counts(shown)]
+    if not is_released():
+        head = "Finished: no holder needs the old root." if is_done(report) else head
+        summary = ["\n".join([paint(head, Colour.GOOD if is_done(report) else Colour.BAD), *counts(shown)])]
+    tell("\n" + "\n\n".join([*summary, *behind, *unknown, *warnings, *after]))
     return report
 
 

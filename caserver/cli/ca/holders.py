@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
@@ -9,10 +10,15 @@ from itertools import count
 from math import ceil
 from typing import Any
 
+from caserver.cli import progress
+from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
-from caserver.cli.output import complain, escaped, say, table
+from caserver.cli.output import complain, counted, escaped, say, table
+from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
+from caserver.common.text.fields import ROOT_ID_SHOWN
 
+SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
 OUTAGE_MAX = 90  # attempts, a second apart
 _SHOWN_EVERY = 5  # seconds between two lines of progress
@@ -20,6 +26,7 @@ _PAUSE_MIN, _PAUSE_MAX = 0.25, 10.0  # seconds between two requests
 # A server counts all holders for each request, so the pause grows with them. Those that need a leaf keep it busy, too.
 _LEAVES_PER_SECOND, _HOLDERS_PER_SECOND = 1000, 4000
 _FEW, _SOON = 100, 3  # holders, and seconds of the window, below which the next confirmation may be the last
+_BAR = 20  # characters
 _TOLD_MAX = 10  # holders that are named during a wait
 
 Report = Mapping[str, Any]
@@ -70,10 +77,7 @@ class Wait:
 
     def pause(self, report: Report, holders: Sequence[Report], goal: str) -> float:
         """Show the progress, and wait until the next look; return the seconds."""
-        line = _progress(report, goal)
-        if self._quiet >= _SHOWN_EVERY and not (_has_plans(report) and line == self._shown):
-            self._quiet, self._shown = 0.0, line
-            self._tell(line)
+        self._show(report, goal)
         for each in escaped([each for each in holders if _needs_operator(each) or _is_planned(each)]):
             text = f"{each['Service']} on {each['Holder']}: {each['Problem']}"
             if text not in self._told and len(self._told) < _TOLD_MAX:
@@ -85,6 +89,16 @@ class Wait:
         self._quiet += seconds
         self._idle += seconds
         return seconds
+
+    def _show(self, report: Report, goal: str) -> None:
+        is_due = self._quiet >= _SHOWN_EVERY
+        if not is_released():
+            line, details = _short_progress(report, goal)
+            self._quiet = 0.0 if is_due else self._quiet
+            progress.update(f"{_bar(report)}{line}{details}", line=line if is_due else "")
+        elif is_due and not ((line := _progress(report, goal)) == self._shown and _has_plans(report)):
+            self._quiet, self._shown = 0.0, line
+            self._tell(line)
 
     def note(self, report: Report, *, is_patient: bool) -> bool:
         """Take the next answer, and return whether a holder has moved. ``is_patient``: also wait for planned moves.
@@ -101,7 +115,7 @@ class Wait:
 
 def _until_next_look(report: Report) -> float:
     behind, window = report["HoldersBehind"], report["ReissueSeconds"]
-    holders = behind + sum(report.get(each, 0) for each in ("Confirmed", "Written", "Unable"))
+    holders = behind + _up_to_date(report)
     leaves = behind if report.get("Step", "rotate") == "rotate" else 0
     seconds = min(1 + leaves // _LEAVES_PER_SECOND, window or _PAUSE_MAX)
     if report.get("Moving") and behind < _FEW and window <= _SOON:
@@ -133,10 +147,47 @@ def _progress(report: Report, goal: str) -> str:
     return f"Waiting for {goal}; {'; '.join(parts)}."
 
 
+def _short_progress(report: Report, goal: str) -> tuple[str, str]:
+    """Return a line that changes only with progress, and the countdown that a terminal shows after it."""
+    behind, planned = report["HoldersBehind"], max(report.get("PodSeconds", 0), report.get("DueSeconds", 0))
+    line = f"Waiting for {counted(behind, 'holder') if behind else 'the holders'} to get {goal}"
+    line += "; others are unknown" if report["Unknown"] else ""
+    line += f"; the last is planned within {ceil(planned / 60)} min" if planned else ""
+    return f"{line}.", f" About {report['ReissueSeconds']} s are left." if report["ReissueSeconds"] else ""
+
+
+def _bar(report: Report) -> str:
+    if not (total := _up_to_date(report) + report["HoldersBehind"]) or "Confirmed" not in report:
+        return ""
+    return f"[{('#' * (_BAR * _up_to_date(report) // total)).ljust(_BAR, '.')}] "
+
+
+def _up_to_date(report: Report) -> int:
+    return sum(report.get(each, 0) for each in ("Confirmed", "Written", "Unable"))
+
+
+def with_short_ids(text: str) -> str:
+    """Return a text with the beginning of each root ID, which all commands accept."""
+    return re.sub(r"\b[0-9a-f]{2}(?::[0-9a-f]{2}){19}\b(?!:[0-9a-f])", lambda found: found[0][:ROOT_ID_SHOWN], text)
+
+
+def warning(text: str) -> str:
+    """Return the line of a warning."""
+    return f"{'Warning:' if is_released() else paint('Warning:', Colour.WARNING)} {text}"
+
+
 def counts(report: Report) -> list[str]:
     """Return a line with the holders that are up to date; none if the server does not count them."""
     if "Confirmed" not in report:
         return []
+    if not is_released():
+        kinds = {
+            "Confirmed": "confirmed",
+            "Written": "with new files but no confirmed reload",
+            "Unable": "unable to report",
+        }
+        parts = [f"{report[key]} {text}" for key, text in kinds.items() if report[key]]
+        return [f"Holders of leaves: {', '.join(parts)}."] if parts else []
     return [
         f"Holders: {report['Confirmed']} confirmed, {report['Written']} only written, {report['Unable']} unable to report."
     ]

@@ -7,13 +7,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.flags import CommandFailed
-from caserver.cli.management import BUILTIN_POLICY
 from caserver.client import UnexpectedResponse
 from caserver.common.text.quoting import first_few
+from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
     from caserver.cli.api import API
-    from caserver.pki.diagnosis import Check
 
 
 def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
@@ -54,13 +53,15 @@ def problems_of_leader(api: API) -> list[str]:
 
 def check_inherited_tokens(api: API) -> list[Check]:
     """Warn if a new cluster has a management token of its own, and still accepts those of its backup."""
-    from caserver.pki.diagnosis import Check  # noqa: PLC0415 - loads the certificate library
-    from caserver.server.state.stored.acl import INITIAL_DESCRIPTION  # noqa: PLC0415 - only doctor needs it
-
     with suppress(CommandFailed):
         roots = api.call("", "GET", "/v1/connect/ca/roots", query={"stale": ""})
         restored = int(roots.headers.get("X-Caserver-Restored", 0))
-        tokens = api.get("", "/v1/acl/tokens", policy=BUILTIN_POLICY, stale="") if restored else ()
+        if not restored:
+            return []
+        from caserver.cli.management import BUILTIN_POLICY  # noqa: PLC0415 - only a restored cluster needs these
+        from caserver.server.state.stored.acl import INITIAL_DESCRIPTION  # noqa: PLC0415
+
+        tokens = api.get("", "/v1/acl/tokens", policy=BUILTIN_POLICY, stale="")
         old = [each["AccessorID"] for each in tokens if each["CreateIndex"] <= restored]
         if old and any(
             each["CreateIndex"] > restored and each["Description"] == INITIAL_DESCRIPTION for each in tokens

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import ceil, inf
 
+from caserver.cli import progress
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, say_now
+from caserver.cli.ca.holders import SETTLE, Report, Wait, counts, listed, persistently, say_now, warning, with_short_ids
 from caserver.cli.ca.notices import unreachable_partners
-from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, escaped, format_flag, say
+from caserver.cli.colour import Colour, paint
+from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.output import as_json, complain, counted, emit, escaped, format_flag, say
+from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.common.text.fields import go_duration
 from caserver.former import keep_names
 
-SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
@@ -33,6 +36,23 @@ _UNCHECKED = (
     "A reload can succeed and load nothing. To be sure, restart each program that reads files and has no check,\n"
     "or that does not show its roots. See: caserver help stolen-host"
 )
+_FORMS = """\
+Say what was stolen. Nothing has changed.
+
+  caserver revoke -host=NAME        a host; `caserver hosts` lists the names
+  caserver revoke -service=NAME     only the private key of a service; its hosts keep working
+  caserver revoke -accessor-id=ID   a token; `caserver tokens` lists the IDs
+
+Each form replaces the root CA, so that services refuse the stolen leaves. Add -dry-run to see the plan first.
+If the keys of the CA itself were stolen, use -all. To finish an interrupted revocation, use -continue."""
+# Beginnings of the warnings that every revocation has. Short names print them last, and all others at once.
+_OPEN, _AT_START = "connections that are open stay open", "programs that read roots only at their start"
+_RESTART = (
+    "for {}, no check has seen that the program dropped the old root.\n"
+    "         To be sure, restart such programs. etcd and Mosquitto, for example, read roots only at their\n"
+    "         start: until then they accept the stolen leaves, and reject new ones. See: caserver help stolen-host"
+)
+_VERB = re.compile(r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|eras)e?(?= )")  # in the steps of a report
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 
 Send = Callable[[Mapping[str, str]], Report]
@@ -49,15 +69,25 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if parsed.switch(DRY_RUN.name):
         report = send({**query, "plan": "true"})
         report = {**report, "Warnings": [*unreachable_partners(api, report["Warnings"]), *report["Warnings"]]}
-        say(as_json(report) if is_json else _plan_text(escaped(report), force=parsed.switch("force")))
+        if is_json:
+            emit(as_json(report))
+        else:
+            say(_plan_text(escaped(report), force=parsed.switch("force")))
         return 0
     run = Run(send, pause, complain if is_json else say_now, force=parsed.switch("force"), settle=settle)
     try:
-        report = run.finish(query)
-    except KeyboardInterrupt:
-        complain(f"\n{_UNFINISHED}")
+        with progress.shown_on(sys.stderr if is_json else sys.stdout):
+            report = run.finish(query)
+    except (KeyboardInterrupt, CommandFailed) as exc:
+        for each in escaped(run.postponed):
+            complain(warning(each))
+        if isinstance(exc, KeyboardInterrupt):
+            complain(f"\n{_UNFINISHED}")
         raise
-    say(as_json(report) if is_json else _result_text(escaped(report)))
+    if is_json:
+        emit(as_json(report))
+    else:
+        say(_result_text(escaped(report)) if is_released() else _short_result(escaped(report), escaped(run.postponed)))
     return 1 if report["RootIDs"] else 0
 
 
@@ -65,6 +95,8 @@ def _query(parsed: Parsed) -> dict[str, str]:
     """Return the part of a request that names the stolen identity; it is empty for ``-continue``."""
     given = [(name, parsed.text(name)) for name in _NAMES if name in parsed.given]
     given += [(name, "true") for name in ("all", "continue") if parsed.switch(name)]
+    if not (given or is_released()):
+        raise CommandFailed(_FORMS)
     if len(given) != 1:
         raise UsageError("give exactly one of -host, -service, -accessor-id, -all and -continue")
     ((name, value),) = given
@@ -112,6 +144,7 @@ class Run:
         self._force = force
         self._settle = settle
         self._warnings: dict[str, None] = {}
+        self.postponed: list[str] = []  # warnings that the caller must print
         self._told = set[str]()
         self._delivered: dict[str, str] = {}  # part of each request, while the bundle stays the same
         self._bundle: object = None  # its roots, and whether they are withdrawn
@@ -199,12 +232,21 @@ class Run:
         if report["RootIDs"] and not _is_withdrawn(report):
             self._unknown = report["Unknown"]
         for step in escaped(report["Steps"]):
-            self._tell(f"Done: {step}")
+            self._tell(_done(step))
         # Warn now: some warnings need action before the end, and an interruption would lose them.
-        for warning in escaped([each for each in report["Warnings"] if each not in self._warnings]):
-            self._tell(f"Warning: {warning}")
+        for each in [each for each in report["Warnings"] if each not in self._warnings]:
+            if each.startswith((_OPEN, _AT_START)) and not is_released():
+                self.postponed.append(each)
+            else:
+                self._tell(warning(escaped(each)))
         self._warnings |= dict.fromkeys(report["Warnings"])
         return report
+
+
+def _done(step: str) -> str:
+    if is_released():
+        return f"Done: {step}"
+    return with_short_ids(_VERB.sub(r"\1ed", step) if _VERB.match(step) else f"Done: {step}")
 
 
 def _is_withdrawn(report: Report) -> bool:
@@ -219,25 +261,55 @@ def _plan_text(report: Report, *, force: bool) -> str:
 
 
 def _result_text(report: Report) -> str:
+    head = f"\n{_headline(report)}"
     if report["RootIDs"]:
-        head = "Not finished: services still accept the stolen leaves."
-        if _is_withdrawn(report):
-            head = "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
-        return "\n\n".join(
-            [f"\n{head}", *counts(report), *_holders(report, "Holder that is behind"), _next_steps(report)]
-        )
-    is_confirmed = report.get("Confirmed") and not any(report.get(each) for each in _UNCONFIRMED)
-    when = "" if is_confirmed else " as soon as they have loaded the new trust bundle"
-    head = f"Revoked: {_stolen(report)}. Services refuse the stolen leaves{when}."
-    has_cut_off = report["Behind"] or report["Unknown"]
-    if has_cut_off:
-        head = f"Revoked: {_stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
-    if report["ValidUntil"]:
-        head = f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
-    reminder = [_CUT_OFF] if has_cut_off else []
+        return "\n\n".join([head, *counts(report), *_holders(report, "Holder that is behind"), _next_steps(report)])
+    reminder = [_CUT_OFF] if _has_cut_off(report) else []
     reminder += [_UNCHECKED.format(report["Unchecked"])] if report.get("Unchecked") else []
     reminder += ["The warnings above say what is left to do."] if report["Warnings"] else []
-    return "\n\n".join([f"\n{head}", *counts(report), *_holders(report, "Holder that is cut off"), *reminder])
+    return "\n\n".join([head, *counts(report), *_holders(report, "Holder that is cut off"), *reminder])
+
+
+def _short_result(report: Report, postponed: list[str]) -> str:
+    """Return the result, then the warnings that were not printed yet.
+
+    The warning about programs that read roots only at their start is left out if checks have seen every program drop them.
+    """
+    notes = postponed
+    if report["RootIDs"]:
+        colour, details = Colour.BAD, [*_holders(report, "Holder that is behind"), _next_steps(report)]
+    else:
+        colour = Colour.WARNING if _has_cut_off(report) or report["ValidUntil"] else Colour.GOOD
+        details = [*_holders(report, "Holder that is cut off"), *([_CUT_OFF] if _has_cut_off(report) else [])]
+        unchecked = report.get("Unchecked")
+        if _is_confirmed(report) or (unchecked and not any(report[each] for each in _UNCONFIRMED[1:])):
+            notes = [each for each in notes if not each.startswith(_AT_START)]
+        notes = notes + ([_RESTART.format(counted(unchecked, "holder"))] if unchecked else [])
+    lines = [warning(each) for each in notes]
+    lines += ["The earlier warnings above apply, too."] if len(report["Warnings"]) > len(postponed) else []
+    head = "\n".join(["", paint(_headline(report), colour), *counts(report)])
+    return "\n\n".join(filter(None, [head, *details, "\n".join(lines)]))
+
+
+def _headline(report: Report) -> str:
+    if report["RootIDs"] and _is_withdrawn(report):
+        return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
+    if report["RootIDs"]:
+        return "Not finished: services still accept the stolen leaves."
+    if report["ValidUntil"]:
+        return f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
+    if _has_cut_off(report):
+        return f"Revoked: {_stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
+    when = "" if _is_confirmed(report) else " as soon as they have loaded the new trust bundle"
+    return f"Revoked: {_stolen(report)}. Services refuse the stolen leaves{when}."
+
+
+def _is_confirmed(report: Report) -> bool:
+    return bool(report.get("Confirmed")) and not any(report.get(each) for each in _UNCONFIRMED)
+
+
+def _has_cut_off(report: Report) -> bool:
+    return bool(report["Behind"] or report["Unknown"])
 
 
 def _next_steps(report: Report) -> str:
@@ -253,7 +325,8 @@ def _next_steps(report: Report) -> str:
 
 
 def _stolen(report: Report) -> str:
-    return ", ".join(report["Stolen"])
+    text = ", ".join(report["Stolen"])
+    return text if is_released() else re.sub(r" \([0-9a-f-]{36}\)", "", text)  # the first step has shown the ID
 
 
 def _holders(report: Report, title: str) -> list[str]:

@@ -10,13 +10,16 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 
+from caserver.cli import progress
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
 from caserver.cli.ca.notices import problems_of_leader
+from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
-from caserver.cli.output import complain, emit, escaped, format_flag, left, say, server_now, show, table, warn
+from caserver.cli.output import as_json, complain, emit, escaped, format_flag, left, say, server_now, show, table, warn
+from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
-from caserver.client import UnexpectedResponse
+from caserver.client import Answer, UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
 
 _STATUS = "/v1/connect/ca/status"
@@ -28,13 +31,21 @@ _MOVING = ("", "Moving", "Loading", "NoNewLeaf", "Pod")  # reasons of holders wh
 _NOT_COUNTED = "the release of this server does not count holders"
 
 
-def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    api = API(parsed, environ)
+def _status(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    api, is_json = API(parsed, environ), parsed.text("format") == "json"
     if parsed.switch("watch"):
-        watch(api, pause, as_json=parsed.text("format") == "json")
+        with progress.shown_on(sys.stdout, stays=True):
+            watch(api, pause, as_json=is_json)
+    if not is_released():
+        from caserver.cli.ca.verdict import EXIT_CODES, Verdict  # noqa: PLC0415 - the other commands need no checks
+
+        verdict = Verdict(api)
+        emit(as_json(verdict.document()) if is_json else verdict.text())
+        return EXIT_CODES[verdict.word]
     answer = api.call(_FAILURE, "GET", _STATUS, query={"stale": ""})  # it must work without a leader, too
     show(parsed, answer.json(), lambda found: status_text(found, server_now(answer.headers)))
     warn(problems_of_leader(api) if answer.json().get("Leader") else [])
+    return 0
 
 
 def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) -> None:
@@ -46,24 +57,52 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
     while True:
         try:
             answer = api.call(_FAILURE, "GET", _STATUS, query={"stale": "", "index": index, "wait": _REDRAW})
+            if not is_released():
+                shown = _show_verdict(api, answer, shown, as_json=as_json)
         except CommandFailed as exc:
             if not (index or is_lost) or _is_refusal(exc):
                 raise
             if not is_lost:
                 complain(str(exc).partition("\n")[0] + "\nTrying again until the server answers.")
+                progress.update("Unknown: no server answers.", line="")  # the last verdict may no longer hold
             index, shown, is_lost = "", "", True  # a server that was restarted counts anew
             pause(_RETRY)
             continue
         index, is_lost = answer.headers["X-Consul-Index"], False
-        document, now = answer.json(), server_now(answer.headers)
-        if as_json:
-            emit(json.dumps(document))
-        elif sys.stdout.isatty():
-            shown = _redraw(shown, status_text(escaped(document), now))
-        elif (line := status_line(escaped(document))) != shown:
-            shown = line
-            say(f"{now:%Y-%m-%dT%H:%M:%SZ} {line}" if now else line)
+        if is_released():
+            shown = _show_released(answer, shown, as_json=as_json)
         sys.stdout.flush()
+
+
+def _show_verdict(api: API, answer: Answer, shown: str, *, as_json: bool) -> str:
+    """Show the state of a watch. ``shown`` is the last line for a pipe; return the new one."""
+    from caserver.cli.ca.verdict import Verdict  # noqa: PLC0415 - as above
+
+    verdict = Verdict(api, answer.json())
+    if as_json:
+        if (line := json.dumps(verdict.document())) != shown:
+            emit(line)
+        return line
+    line = f"{verdict.headline} {status_line(answer.json())}"
+    progress.update(verdict.text(), line="" if line == shown else _timed(line, answer))
+    return line
+
+
+def _show_released(answer: Answer, shown: str, *, as_json: bool) -> str:
+    document = answer.json()
+    if as_json:
+        emit(json.dumps(document))
+        return shown
+    if sys.stdout.isatty():
+        return _redraw(shown, status_text(escaped(document), server_now(answer.headers)))
+    if (line := status_line(escaped(document))) != shown:
+        say(_timed(line, answer))
+    return line
+
+
+def _timed(line: str, answer: Answer) -> str:
+    now = server_now(answer.headers)
+    return f"{now:%Y-%m-%dT%H:%M:%SZ} {line}" if now else line
 
 
 def _is_refusal(failure: CommandFailed) -> bool:
@@ -200,7 +239,50 @@ def _leaves(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {name: parsed.text(name) for name in names if parsed.text(name)}
     answer = API(parsed, environ).call("Error querying live leaves", "GET", "/v1/connect/ca/leaves", query=query)
     first = int(parsed.text("offset") or 0)
-    show(parsed, answer.json(), lambda found: _leaves_text(found, first, server_now(answer.headers)))
+    as_text = _leaves_text if is_released() else _services_text
+    show(parsed, answer.json(), lambda found: as_text(found, first, server_now(answer.headers)))
+
+
+def _services_text(document: Any, first: int, now: datetime | None) -> str:
+    """Return one line for each service. Notes follow only if something is missing or wrong."""
+    services, problems = document["Leaves"], document.get("Problems", ())
+    rows = [["Service", "Leaves", "Root", "Expires in", "State"]]
+    for each in services:
+        state = _state(each, [problem for problem in problems if problem["Service"] == each["Service"]])
+        rows.append(
+            [each["Service"], str(each["Leaves"]), each["RootID"][:ROOT_ID_SHOWN], left(each["ExpiresAt"], now), state]
+        )
+    notes = []
+    if services and (last := first + len(services)) < document["Matched"]:
+        notes.append(
+            f"These are {len(services)} of {document['Matched']} services. For the next ones, add -offset={last}"
+        )
+    if document["Truncated"]:
+        notes.append("The list is incomplete: the servers have too many leaves to remember, and forgot the oldest.")
+    if document.get("Unknown"):
+        notes.append(f"It is unknown who else needs an old root: {document['Unknown']}.")
+    if problems:
+        notes.append("To see what is wrong and what to do, run: caserver doctor")
+    nothing = f"No service matches; {document['Total']} have a valid leaf.\n"
+    text = table(rows) if services else nothing if document["Total"] else "No service has a valid leaf.\n"
+    return "\n".join([text, *notes])
+
+
+def _state(service: Any, problems: list[Any]) -> str:
+    """Return the worst that is known about the holders of a service."""
+    failing, at_risk = ([each for each in problems if each[kind]] for kind in ("IsFailing", "IsAtRisk"))
+    for title, named, total, colour in (
+        ("failing", failing, service.get("Failing", 0), Colour.BAD),
+        ("at risk", at_risk, len(at_risk), Colour.BAD),
+        ("old root", service.get("Behind", ()), service.get("HoldersBehind", 0), Colour.WARNING),
+    ):
+        if total and not named:
+            return paint(title, colour)
+        if total:
+            reason = f" ({named[0]['Reason']})" if named[0].get("Reason") else ""
+            return f"{paint(title, colour)} on {named[0]['Holder']}{reason}" + f" and {total - 1} more" * (total > 1)
+    is_known = "Failing" in service and not service["HoldersUnknown"]  # a server of release 0.3.0 gets no reports
+    return paint("ok", Colour.GOOD) if is_known else paint("unknown", Colour.WARNING)
 
 
 def _leaves_text(document: Any, first: int, now: datetime | None) -> str:
@@ -238,7 +320,12 @@ _FORMAT = format_flag("table", "json")
 COMMANDS = (
     Command(
         words="status",
-        description="Show the roots, the leaves that depend on them, holders that fail, and the progress of a rotation.",
+        description="Show whether anything is wrong, and what to do next. The first line is the verdict. Servers, root CA, "
+        "services, hosts, partners, backups and a running rotation follow. The checks are those of `caserver doctor`, which "
+        "lists every problem with its remedy.\n\n"
+        "The exit code is 0 if the CA is healthy or has only warnings. It is 1 if there is a problem or no server answers. "
+        "It is 2 if a part could not be checked, for example because the token lacks operator:read or acl:read. With "
+        "-format=json, Verdict is healthy, warning, problem or unknown, and Checks has the problems and warnings.",
         example="caserver status -watch",
         flags=api_flags(
             Flag("watch", "Show changes as they happen, until interrupted.", takes=Takes.NOTHING),
@@ -248,8 +335,9 @@ COMMANDS = (
     ),
     Command(
         words="services",
-        description="List the services with live leaves, and the holders that fail or are behind, each with its reason. "
-        "Root and times are those of the newest leaf of a service, or of an old one that may be in use.",
+        description="List the services that have a valid leaf. The state names a holder (a host or a token) that fails, or "
+        "that still needs an old root. Root and expiry are those of the newest leaf of the service. If an older leaf "
+        "may still be in use, they are those of the older leaf.",
         example="caserver services -expires-within=2h",
         flags=api_flags(
             Flag("search", "Only services whose name contains this text.", placeholder="text", kind=Kind.TEXT),

@@ -1,0 +1,164 @@
+"""Asks the servers about the health of the CA, and applies the checks. ``doctor`` and ``status`` share this."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+from msgspec import to_builtins
+from msgspec.json import decode
+from msgspec.structs import replace
+
+from caserver.cli.api import API
+from caserver.cli.ca.holders import SETTLE
+from caserver.cli.ca.issuer_check import check_issuer
+from caserver.cli.ca.notices import check_inherited_tokens, health_document
+from caserver.cli.colour import Colour, paint
+from caserver.cli.flags import CommandFailed
+from caserver.cli.output import server_now
+from caserver.cli.style import respelled
+from caserver.cli.upgrade import NoLevels, read_upgrade
+from caserver.cli.waiting import local_time
+from caserver.client import UnexpectedResponse, ca_health
+from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation
+from caserver.pki.checks import Check, check_clock, check_service_names
+
+if TYPE_CHECKING:
+    from caserver.pki.diagnosis import TrustBundle
+
+_PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
+_TOO_OLD = "the release of the server is too old"
+
+
+def status_of(failure: CommandFailed) -> int:
+    """Return the HTTP status of a failed request; 0 if no server has answered."""
+    return failure.__cause__.status if isinstance(failure.__cause__, UnexpectedResponse) else 0
+
+
+def label(check: Check) -> str:
+    """Return OK, WARN or FAIL, in its colour."""
+    if check.is_warning:
+        return paint("WARN", Colour.WARNING)
+    return paint("FAIL", Colour.BAD) if check.remedy else paint("OK", Colour.GOOD)
+
+
+def as_documents(checks: Iterable[Check]) -> Any:
+    """Return checks as JSON. Only the remedies get short names: a result may quote the text of a user."""
+    return to_builtins([replace(each, remedy=respelled(each.remedy, sys.stdout)) for each in checks])
+
+
+class Checkup:
+    """One look at the CA. It keeps the answers that ``check_cluster`` has got; the others stay empty."""
+
+    def __init__(self, api: API) -> None:
+        """Read the roots; CommandFailed if no server answers."""
+        self._api, here = api, local_time()
+        # Stale, because a CA without a leader or a root is checked, too.
+        self.roots = api.call("Error reading the trust bundle", "GET", "/v1/connect/ca/roots", query={"stale": ""})
+        self.now = server_now(self.roots.headers) or here
+        self.clock = check_clock(here, self.now)
+        self.health: Any = {}
+        self.forecast: Any = {}
+        self.upgrade: Any = {}
+        self.settings: Any = {}  # of the server that answers
+        self.hosts: Any = {}
+        self.holders: Any = {}
+        self.refusal: Check | None = None  # why almost nothing could be checked
+        self.unread: dict[str, str] = {}  # subject -> why it could not be checked
+
+    def bundle(self) -> TrustBundle:
+        """Return the roots for the checks of certificates. This loads the certificate library, which is slow."""
+        from caserver.pki.diagnosis import TrustBundle  # noqa: PLC0415
+
+        bundle = decode(self.roots.body, type=TrustBundle)
+        if not bundle.roots:
+            return bundle
+        return replace(bundle, cluster_id=str(self.roots.json()["Roots"][0].get("ExternalTrustDomain", "")))
+
+    def check_cluster(self) -> list[Check]:
+        """Return all checks but those of the clock and the chains."""
+        api = self._api
+        problems = health_document(api, "/v1/status/ready")["Degraded"]
+        is_led = all(each["Code"] != "NoLeader" for each in problems)
+        query = {} if is_led else {"stale": ""}  # a server without a leader would wait for an election
+        try:
+            self.health = health_document(api, "/v1/operator/autopilot/health", **query)
+            self.forecast = health_document(api, "/v1/connect/ca/forecast", **query)
+            with suppress(NoLevels):
+                self.upgrade = read_upgrade(api, **query)
+        except CommandFailed as exc:
+            self.refusal = _refusal(exc)
+            return [self.refusal, *ca_health.check_problems("this server", problems)]
+        known = self.health.get("Degraded", [])  # by the leader; it alone watches the provider
+        covered = {"ServerUnreachable", *ca_health.NAMED_FOR_OPERATORS.intersection(each["Code"] for each in known)}
+        problems = [each for each in problems if each not in known and each["Code"] not in covered]
+        return [
+            *ca_health.check_servers(self.health),
+            *([ca_health.check_releases(self.upgrade)] if self.upgrade else ()),
+            *(ca_health.check_problems("CA", known) if is_led else ()),
+            *ca_health.check_problems("this server", problems),
+            *ca_health.check_expiry(self.forecast),
+            *ca_health.check_secret(self._optional("/v1/operator/keyring", stale="")),
+            *check_service_names(self._services()),
+            *self._check_production(),
+            *self._check_hosts(),
+            *check_inherited_tokens(api),
+            *check_issuer(api),
+            *(ca_health.check_cleanups(self._cleanups(), known) if is_led else ()),
+            *(self._check_holders(query) if self.roots.json()["Roots"] else ()),
+        ]
+
+    def _check_holders(self, query: dict[str, str]) -> list[Check]:
+        """Check the holders, and the time of a revocation; nothing on a server that is too old to know them."""
+        try:
+            self.holders = found = self._api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
+        except CommandFailed as exc:
+            is_old = status_of(exc) == HTTPStatus.NOT_FOUND
+            self.unread["the reports of workload agents"] = _TOO_OLD if is_old else str(exc)
+            return [] if is_old else [Check("holders", f"not checked: {exc}", "try again", is_warning=True)]
+        return [*check_holders(found, self.now), check_revocation(found, settle=SETTLE, pause=AGENT_PAUSE)]
+
+    def _check_hosts(self) -> list[Check]:
+        """Check the hosts; nothing without ACLs or acl:read, or on a server of a former release."""
+        try:
+            self.hosts = self._api.get("", "/v1/acl/hosts/status", stale="")
+        except CommandFailed as exc:
+            reasons = {HTTPStatus.NOT_FOUND.value: _TOO_OLD, HTTPStatus.FORBIDDEN.value: "the token lacks acl:read"}
+            if status_of(exc) != HTTPStatus.UNAUTHORIZED:  # ACLs are off, so no host can join
+                self.unread["the hosts"] = reasons.get(status_of(exc), str(exc))
+        return ca_health.check_hosts(self.hosts)
+
+    def _check_production(self) -> list[Check]:
+        with suppress(CommandFailed):  # the check names the missing permission
+            answer = self._api.call("", "GET", "/v1/agent/self")
+            self.settings = answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
+        return ca_health.check_production(self.health, self.settings)
+
+    def _optional(self, path: str, **query: str) -> Any:
+        """Return an answer; an empty one if the server cannot give it."""
+        with suppress(CommandFailed):
+            return self._api.get("", path, **query)
+        return {}
+
+    def _cleanups(self) -> Any:
+        return self._optional("/v1/connect/ca/cleanup").get("Cleanups") or ()
+
+    def _services(self) -> Iterator[str]:
+        """Yield the names of services with live leaves; none if the server cannot list them."""
+        for offset in range(0, _SERVICES_MAX, _PAGE):
+            found = self._optional("/v1/connect/ca/leaves", stale="", limit=str(_PAGE), offset=str(offset))
+            yield from (each["Service"] for each in found.get("Leaves", ()))
+            if len(found.get("Leaves", ())) < _PAGE:
+                return
+
+
+def _refusal(failure: CommandFailed) -> Check:
+    from caserver.client.servers import is_unknown_token  # noqa: PLC0415 - loads the certificate library
+
+    remedy = "try again, with a token that has operator:read: -token-file=FILE"
+    if is_unknown_token(failure.__cause__):
+        remedy += "; if the token is right, the servers may have started empty: caserver help restore"
+    return Check("CA", str(failure), remedy)

@@ -1,0 +1,73 @@
+"""Lets ``doctor`` wait while a new cluster starts. A cluster that has lost its leader is not waited for."""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Callable
+from contextlib import redirect_stderr
+from datetime import datetime, timedelta
+from http import HTTPStatus
+from typing import NamedTuple
+
+from caserver.cli import progress
+from caserver.cli.api import API
+from caserver.cli.ca.checkup import status_of
+from caserver.cli.ca.notices import health_document
+from caserver.cli.flags import CommandFailed
+from caserver.cli.output import server_now
+from caserver.cli.waiting import STARTING, pause
+
+_POLL = 0.25  # seconds
+_NEW_ROOT = timedelta(minutes=5, seconds=30)  # since its NotBefore, which is five minutes before it was generated
+
+
+class _Stage(NamedTuple):
+    event: str
+    seconds: int  # longest wait
+
+
+# A server that is starting cannot be told from a stopped one, nor a new token from a wrong one. So these waits are short.
+_LISTENER = _Stage("a server to accept connections", 3)
+_ELECTION = _Stage("the new cluster to elect its first leader", 30)
+_TOKEN = _Stage("the new cluster to accept its token", 3)
+
+
+def wait_for_first_election(api: API, pause: Callable[[float], None] = pause) -> None:
+    """Return when the cluster is not starting, or when the time is over; CommandFailed if no server answers."""
+    waited: dict[_Stage, float] = {}
+    with progress.shown_on(sys.stderr):
+        while True:
+            failure = None
+            with redirect_stderr(io.StringIO()) as warnings:  # of servers that fail; only the last look counts
+                try:
+                    stage = _stage(api, is_new=_ELECTION in waited)
+                except CommandFailed as exc:
+                    stage, failure = _LISTENER if "connection refused" in str(exc).lower() else None, exc
+            if stage is None or waited.setdefault(stage, 0) >= stage.seconds:
+                break
+            progress.update(f"Waiting up to {stage.seconds} s for {stage.event}.")
+            pause(_POLL)
+            waited[stage] += _POLL
+    sys.stderr.write(warnings.getvalue())
+    if failure:
+        raise failure
+
+
+def _stage(api: API, *, is_new: bool) -> _Stage | None:
+    """Return what a starting cluster waits for. ``is_new``: an earlier look has seen it before its first election."""
+    answer = api.call("Error reading the trust bundle", "GET", "/v1/connect/ca/roots", query={"stale": ""})
+    roots, now = answer.json()["Roots"], server_now(answer.headers)
+    codes = {each["Code"] for each in health_document(api, "/v1/status/ready")["Degraded"]}
+    if "CATrouble" in codes:  # such as a wrong ca_config, which only a person can correct
+        return None
+    if "NotFounded" in codes or not roots or (is_new and codes & STARTING):
+        return _ELECTION
+    is_young = now is not None and len(roots) == 1 and now - datetime.fromisoformat(roots[0]["NotBefore"]) < _NEW_ROOT
+    if codes or not (is_new or is_young):
+        return None
+    try:
+        health = health_document(api, "/v1/operator/autopilot/health")
+    except CommandFailed as exc:
+        return _TOKEN if status_of(exc) == HTTPStatus.FORBIDDEN and "ACL not found" in str(exc) else None
+    return _ELECTION if is_new and not all(each["Healthy"] and each["Voter"] for each in health["Servers"]) else None

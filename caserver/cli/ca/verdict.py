@@ -1,0 +1,248 @@
+"""The screen of ``caserver status``: whether anything is wrong, and what is next.
+
+The verdict comes from the checks of ``doctor``, and has no rules of its own. Anything that could not be read is unknown.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import textwrap
+from collections.abc import Iterator
+from datetime import datetime
+from http import HTTPStatus
+from typing import Any
+
+from caserver.cli.api import API
+from caserver.cli.ca.checkup import Checkup, as_documents, label, status_of
+from caserver.cli.colour import Colour, padded, paint
+from caserver.cli.flags import CommandFailed
+from caserver.cli.output import counted, left
+from caserver.cli.progress import size_of
+from caserver.cli.style import respelled
+from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.quoting import first_few, printable
+from caserver.pki.checks import Check
+
+EXIT_CODES = {"healthy": 0, "warning": 0, "problem": 1, "unknown": 2}
+_COLOURS = {"healthy": Colour.GOOD, "warning": Colour.WARNING, "problem": Colour.BAD, "unknown": Colour.WARNING}
+_WIDTH, _HEIGHT = 100, 23  # the 24th line has the prompt
+_TITLE, _LABEL = 12, 6  # columns before a fact, and before a problem or the next step
+_LONG = 4  # lines of the first problem, and of the next step
+_NAMED = 3
+_GENERATED = re.compile(r"CN=pri-\w+\.\w+\.ca\.\w+\.consul")  # subject of a root that caserver or Consul has made
+_AUTOMATIC = {"Remove": "removes", "Renew": "renews", "Replace": "replaces"}  # first words of actions in the forecast
+
+
+class Verdict:
+    """The state of the CA at one moment."""
+
+    def __init__(self, api: API, status: Any = None) -> None:
+        """Ask the servers; CommandFailed if none answers. ``status`` is the answer of ``/v1/connect/ca/status``, if known."""
+        self._seen = seen = Checkup(api)
+        checks = [seen.clock, *seen.check_cluster()]
+        self._status = status or self._read(api, "the roots and services", "/v1/connect/ca/status")
+        self._partners = self._read(api, "the partners", "/v1/connect/ca/partners")
+        checks += self._check_chains()
+        self._is_dev = bool(seen.settings.get("DevMode"))
+        expected = "production" if self._is_dev else ""  # the row of the server says that instead
+        found = (each for each in checks if each.remedy and each is not seen.refusal and each.name != expected)
+        self._findings = sorted(found, key=lambda each: each.is_warning)
+        self._failures = sum(not each.is_warning for each in self._findings)
+        self._unread = {"the CA": seen.refusal.result} if seen.refusal else seen.unread
+
+    def _read(self, api: API, subject: str, path: str) -> Any:
+        try:
+            return api.get("", path, stale="")
+        except CommandFailed as exc:
+            if status_of(exc) == HTTPStatus.NOT_FOUND and path.endswith("partners"):  # an older release has none
+                return {"Partners": []}
+            self._seen.unread[subject] = str(exc)
+            return {}
+
+    def _check_chains(self) -> list[Check]:
+        """Check the chains, unless there is only a generated root. It has no chain, and the check is slow to load."""
+        roots = self._seen.roots.json()["Roots"]
+        if len(roots) == 1 and roots[0]["Active"] and not roots[0]["IntermediateCerts"]:
+            root = next((each for each in self._status.get("Roots", ()) if each["ID"] == roots[0]["ID"]), None)
+            if root and _GENERATED.fullmatch(root["Issuer"]) and self._left(root["NotAfter"]) != "expired":
+                return []
+        from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
+
+        return [check_bundle(self._seen.bundle(), self._seen.now)]
+
+    @property
+    def word(self) -> str:
+        """One of ``EXIT_CODES``."""
+        if self._failures:
+            return "problem"
+        return "unknown" if self._unread else "warning" if self._findings else "healthy"
+
+    @property
+    def headline(self) -> str:
+        """The verdict in one sentence."""
+        count = len(self._findings) - self._failures
+        warnings = counted(count, "warning")
+        return {
+            "problem": f"Not healthy: {counted(self._failures, 'problem')}{f' and {warnings}' if count else ''}.",
+            "unknown": f"Unknown: could not check {' and '.join(self._unread)}.",
+            "warning": f"Working, with {warnings}.",
+            "healthy": "Healthy: no problem found.",
+        }[self.word]
+
+    def document(self) -> Any:
+        """Return the verdict as JSON, followed by the members of ``/v1/connect/ca/status``."""
+        return {
+            "Verdict": self.word,
+            "Checks": as_documents(self._findings),
+            "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in self._unread.items()],
+            "Next": respelled(self._next(), sys.stdout),
+            **self._status,
+        }
+
+    def text(self) -> str:
+        """Return the screen."""
+        width = max(2 * _TITLE, min(_WIDTH, size_of(sys.stdout).columns))
+        facts = [line for title, text in self._facts() for line in _item(title, text, _TITLE, width, 1)]
+        step = _item(paint("Next:", Colour.STRONG), self._next(), _LABEL, width, _LONG)
+        problems = self._problems(width, _HEIGHT - len(facts) - len(step) - 4)  # the headline, and three empty lines
+        parts = ([paint(self.headline, _COLOURS[self.word])], problems, facts, step)
+        return "\n\n".join("\n".join(each) for each in parts if each)
+
+    def _problems(self, width: int, room: int) -> list[str]:
+        items = [(label(each), f"{each.name}: {each.result}") for each in self._findings]
+        unknown = [(paint("?", Colour.WARNING), f"{subject}: {why}") for subject, why in self._unread.items()]
+        items[self._failures : self._failures] = unknown
+        lines: list[str] = []
+        for number, (mark, text) in enumerate(items):
+            new = _item(mark, text, _LABEL, width, 2 if number else _LONG)
+            if number and len(lines) + len(new) + (number < len(items) - 1) > room:
+                return [*lines, f"{'':{_LABEL}}and {len(items) - number} more; `caserver doctor` explains them"]
+            lines += new
+        return lines
+
+    def _facts(self) -> Iterator[tuple[str, str]]:
+        seen, status = self._seen, self._status
+        yield "Servers", self._servers()
+        if hint := seen.upgrade.get("Hint"):
+            yield "Upgrade", hint
+        if not status:
+            yield "Root CA", seen.roots.json()["ActiveRootID"][:ROOT_ID_SHOWN] or "none yet"
+            return
+        yield from self._roots()
+        yield "Services", self._services()
+        if seen.hosts or "the hosts" in seen.unread:
+            yield "Hosts", self._hosts()
+        names = [each["TrustDomain"] for each in self._partners.get("Partners", ())]
+        yield "Partners", first_few(names, _NAMED) or ("none" if self._partners else "unknown")
+        yield "Backups", self._backups()
+        if status.get("Revoking"):
+            yield "Revocation", "unfinished: services may still accept the stolen leaves"
+        elif status["Rotation"]:
+            yield "Rotation", self._rotation()
+
+    def _servers(self) -> str:
+        if self._is_dev:
+            return "1 development server; it keeps everything in memory, so do not use it in production"
+        if not (servers := self._seen.health.get("Servers")):
+            return "unknown"
+        running = f"{sum(each['SerfStatus'] == 'alive' for each in servers)} of {len(servers)} connected"
+        if (leader := next((each["Name"] for each in servers if each["Leader"]), None)) is None:
+            return f"{running}; there is no leader, so the CA signs nothing"
+        spare = self._seen.health["FailureTolerance"]
+        return f"{running}, leader {leader}; {f'{spare} may fail' if spare else 'the next failure stops the CA'}"
+
+    def _roots(self) -> Iterator[tuple[str, str]]:
+        roots = self._status["Roots"]
+        if (active := next((each for each in roots if each["Active"]), None)) is None:
+            yield "Root CA", "none yet"
+            return
+        yield "Root CA", f"{active['ID'][:ROOT_ID_SHOWN]}, {self._ends(active['NotAfter'])}"
+        chain = [f"the intermediate {self._ends(ends)}"] if (ends := active.get("ChainEndsAt")) else []
+        if chain := chain + ["a CSR waits for: caserver roots install-chain FILE"] * bool(self._status.get("CSRWaits")):
+            yield "Chain", "; ".join(chain)
+        if former := [each for each in roots if not each["Active"]]:
+            last = max(each["RemovedAt"] or each["NotAfter"] for each in former)
+            names = first_few([each["ID"][:ROOT_ID_SHOWN] for each in former], _NAMED)
+            yield "Old roots", f"{names}; trusted for up to {self._left(last)}"
+
+    def _services(self) -> str:
+        status, holders = self._status, self._seen.holders
+        parts = [f"{status['Services']} with a valid leaf" if status["Services"] else "none has a leaf yet"]
+        parts += [f"{len(status['DeniedServices'])} denied"] if status["DeniedServices"] else []
+        parts += [f"{counted(holders['Failing'], 'holder')} failing"] if holders.get("Failing") else []
+        return "; ".join(parts)
+
+    def _hosts(self) -> str:
+        if not (hosts := self._seen.hosts):
+            return "unknown"
+        parts = [f"{hosts['Joined']} joined" if hosts["Joined"] else "none has joined yet"]
+        parts += [f"{hosts[each]} {each.lower()}" for each in ("Failing", "Silent") if hosts.get(each)]
+        parts += [counted(hosts["JoinTokens"], "open invitation")] if hosts.get("JoinTokens") else []
+        return "; ".join(parts)
+
+    def _backups(self) -> str:
+        if not (backups := self._status.get("Backups")):
+            return "unknown"
+        if not backups["Enabled"]:
+            return "no automatic backups"
+        if not backups["LastAt"]:
+            return f"automatic; {self._status['Node']} has not written one yet"
+        age = left(self._seen.now.isoformat(), datetime.fromisoformat(backups["LastAt"]))
+        return f"automatic; {self._status['Node']} wrote the last one {'0s' if age == 'expired' else age} ago"
+
+    def _rotation(self) -> str:
+        rotation = self._status["Rotation"]
+        text = f"{rotation['Moved']} of {counted(rotation['Services'], 'service')} moved to the new root"
+        if behind := self._seen.holders.get("HoldersBehind"):  # a service has moved once it has a new leaf
+            text += f"; waiting for {counted(behind, 'holder')}"
+        return text + ("; it is unknown who else needs the old root" if rotation.get("Unknown", True) else "")
+
+    def _next(self) -> str:
+        """Return the most useful step, or the next event."""
+        if self._failures:
+            return ("solve the first problem: " if len(self._findings) > 1 else "") + _remedy(self._findings[0])
+        if self._seen.refusal:
+            return self._seen.refusal.remedy
+        if self._unread:
+            return "to check everything, use a token that has acl:read, and upgrade servers of older releases"
+        if self._findings:
+            return ("for the first warning, " if len(self._findings) > 1 else "") + _remedy(self._findings[0])
+        if self._seen.holders.get("HoldersBehind"):
+            return "wait until all services have the new root; to follow them, run: caserver status -watch"
+        if not (self._status.get("Services") or self._seen.hosts.get("Joined")):
+            if self._seen.hosts:
+                return "let the first host join: caserver invite HOST -service=NAME -out=FILE"
+            return "get a first certificate: caserver cert web"
+        return self._next_event()
+
+    def _next_event(self) -> str:
+        for each in self._seen.forecast["Events"]:
+            subject, action, wait = each["Subject"], each["Action"], self._left(each["ActAt"])
+            if not each["Automatic"]:
+                return f"nothing to do for {wait}. Then {action[:1].lower()}{action[1:]}"
+            if (verb := _AUTOMATIC.get(action.partition(" ")[0])) and not subject.startswith("HTTPS"):  # that is daily
+                when = "Soon" if wait == "expired" else f"In {wait}"
+                return f"nothing to do. {when}, caserver {verb} the {subject[:1].lower()}{subject[1:]}."
+        return "nothing to do."
+
+    def _left(self, instant: str) -> str:
+        return left(instant, self._seen.now)
+
+    def _ends(self, instant: str) -> str:
+        return "has expired" if (time := self._left(instant)) == "expired" else f"expires in {time}"
+
+
+def _remedy(check: Check) -> str:
+    """Return a remedy. If it refers to the command in the result, name that command."""
+    _, has_command, command = check.result.rpartition("run: ")
+    return (
+        re.sub(r"the command( in the reason)?", lambda _: f"`{command}`", check.remedy) if has_command else check.remedy
+    )
+
+
+def _item(title: str, text: str, indent: int, width: int, most: int) -> list[str]:
+    """Return a text beside its title, in ``most`` lines at most."""
+    text = printable(respelled(text, sys.stdout).replace("\n", "; "))
+    lines = textwrap.wrap(text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False)
+    return [padded("" if number else title, indent) + line for number, line in enumerate(lines)]

@@ -1,0 +1,43 @@
+"""The result of a check, and the checks that read no certificate. Unlike ``diagnosis``, this module loads fast."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+
+from msgspec import Struct
+
+from caserver.pki.spiffe import PORTABLE_NAME
+
+SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
+
+_NAMES_SHOWN = 5
+
+
+class Check(Struct, frozen=True, rename="pascal"):
+    """Result of one check."""
+
+    name: str
+    result: str  # a fact, or the problem
+    remedy: str = ""  # what to do; empty if nothing is wrong
+    fails_at: datetime | None = None  # when the problem makes something fail; it may be past
+    is_warning: bool = False  # the problem concerns only some programs, and fails no check
+
+
+def check_clock(here: datetime, server: datetime) -> Check:
+    """Compare the clock of this machine with that of the CA."""
+    skew = here - server
+    if abs(skew) <= SKEW_MAX:
+        return Check("clock", "this machine and the CA have the same time")
+    difference = f"{abs(skew).total_seconds():.0f} s {'ahead of' if skew > timedelta() else 'behind'}"
+    problem = f"the clock of this machine is {difference} the CA: good certificates look invalid here"
+    return Check("clock", problem, "run NTP on this machine; if its time is right, correct the CA servers", server)
+
+
+def check_service_names(services: Iterable[str]) -> list[Check]:
+    """Return a warning if SPIFFE does not allow some of these names."""
+    odd = [f'"{each}"' for each in services if not PORTABLE_NAME.fullmatch(each)]
+    shown = ", ".join(odd[:_NAMES_SHOWN]) + (f" and {len(odd) - _NAMES_SHOWN} more" if odd[_NAMES_SHOWN:] else "")
+    problem = f"strict SPIFFE libraries reject the leaves of these services: {shown}"
+    remedy = "use only letters, digits, dots, hyphens and underscores in names"
+    return [Check("names", problem, remedy, is_warning=True)] if odd else []
