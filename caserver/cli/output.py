@@ -64,6 +64,18 @@ def show(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
         say(as_text(escaped(document)))
 
 
+def with_short_remedies(document: Any) -> Any:
+    """Return an answer whose remedies and actions name commands as the user does. Other members may hold users' data."""
+    if isinstance(document, list):
+        return [with_short_remedies(each) for each in document]
+    if not isinstance(document, dict):
+        return document
+    return {
+        key: respelled(value, sys.stdout) if key in ("Remedy", "Action") else with_short_remedies(value)
+        for key, value in document.items()
+    }
+
+
 def listed_faults(heading: str, exc: InvalidConfig) -> str:
     """Return the faults of a configuration below a heading, one a line."""
     return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())

@@ -16,10 +16,12 @@ from typing import Any
 from caserver.cli import review_rows
 from caserver.cli.acl import ACL
 from caserver.cli.api import API, api_flags
+from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.management import read_access
 from caserver.cli.output import complain, format_flag, server_now, show
 from caserver.cli.review_rows import LOGINS, MANAGEMENT, Row
+from caserver.cli.style import is_released
 from caserver.cli.verbs import VERBS
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
@@ -214,6 +216,10 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _lines(report: Any) -> Iterator[str]:
+    if not is_released():
+        yield "Everything that gives access, the most dangerous first. Look for entries that you do not know."
+        yield "The command beside a heading removes or corrects its entries."
+        yield ""
     for line in (*_section_lines(report), *_closing_lines(report)):
         # The indentation keeps a text of the thief from looking like a row or a heading.
         yield from textwrap.wrap(line, _WIDTH, subsequent_indent=" " * 14, break_on_hyphens=False)
@@ -236,7 +242,7 @@ def _section_lines(report: Any) -> Iterator[str]:
             if gone:
                 heading, undo = _GONE[gone[0]["Kind"]]
                 yield from _section(f"{heading}: {len(gone)}", undo, gone)
-    yield from [f"None: {', '.join(empty)}"] if empty else ()
+    yield from [f"{'None:' if is_released() else 'The cluster has no'} {', '.join(empty)}"] if empty else ()
 
 
 def _is_shown(found: Any) -> bool:
@@ -256,7 +262,10 @@ def _section(heading: str, remedy: str, shown: list[Any]) -> Iterator[str]:
 def _closing_lines(report: Any) -> Iterator[str]:
     hidden = sum(not _is_shown(each) for each in report["Objects"])
     yield from _health_lines(report["Problems"])
-    if report["Since"]:
+    if report["Since"] and not is_released():
+        yield f"The marks compare with {report['Since']}. Unchanged entries that are not shown: {hidden}."
+        yield "The cluster does not record when a server was added, so check each server yourself."
+    elif report["Since"]:
         yield f"Marks count from {report['Since']}. Unchanged and not shown: {hidden}. Servers have no times."
     if report["Doubt"]:
         yield f"Check each unknown object yourself: {report['Doubt']}"
@@ -275,18 +284,19 @@ def _health_lines(problems: list[Any] | None) -> Iterator[str]:
     summary = "NOT READ" if problems is None else "see below" if problems else "no problem"
     yield f"Health: {summary}  (caserver connect ca doctor)"
     for each in problems or ():
-        yield f"{'WARN' if each['IsWarning'] else 'FAIL':6}{each['Name']}: {each['Result']}"
+        mark = paint("WARN", Colour.WARNING) if each["IsWarning"] else paint("FAIL", Colour.BAD)
+        yield f"{mark}  {each['Name']}: {each['Result']}"
 
 
 COMMANDS = (
     Command(
         words="review",
-        description="Show everything that an intruder may have changed, the most dangerous first. These are management "
+        description="Show everything that an intruder may have changed. The most dangerous objects come first: management "
         "tokens, servers, settings, roots, partners, logins, policies, other tokens, hosts, grants and denials. Each "
-        "heading has the command that ends or corrects its objects. Ordinary tokens of hosts are left out. The exit code "
+        "heading has the command that ends or corrects its objects. The ordinary tokens of hosts are not shown. The exit code "
         "is 1 if a part cannot be read.\n\n"
-        "With -since, each object is new, changed, gone, unchanged or unknown, and only unchanged management tokens are "
-        "shown. The times are those of the leader's clock, so allow a margin. After a restore, no object counts as "
+        "With -since, each object is marked as new, changed, gone, unchanged or unknown. Unchanged objects are not shown, "
+        "except management tokens. The times are those of the leader's clock, so allow a margin. After a restore, no object counts as "
         "unchanged. A thief who controlled the leader can have falsified the times.",
         example="caserver review -since=7d",
         flags=api_flags(

@@ -315,7 +315,7 @@ COMMANDS = (
         usage="-dir=DIR [options] SSH_DESTINATION...",
         arguments=Kind.TEXT,
         description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
-        "rounds with `keyring set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
+        "rounds with `caserver secret set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
         "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
         "Name only machines that you trust: each gets the new secret.",
         example="caserver secret change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
@@ -324,7 +324,7 @@ COMMANDS = (
             Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
             Flag(
                 "force",
-                "Do not wait for hosts and partners. Those that are off need a new string.",
+                "Do not wait for hosts and partners. A host or partner that is offline then needs a new join string or partner string.",
                 takes=Takes.NOTHING,
             ),
             Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
@@ -341,7 +341,7 @@ COMMANDS = (
         words="secret set",
         usage="-round=N [options] < FILE",
         description="Take one round of a change of the secret on an installed server, as root. Standard input has the new "
-        f"secret. The command edits {places.SECRET}, and reloads the server. If that refuses, the file is put back.",
+        f"secret. The command edits {places.SECRET}, and reloads the server. If the server refuses the secret, the command restores the file.",
         example="caserver secret set -round=1 < new.secret",
         flags=options(
             Flag(

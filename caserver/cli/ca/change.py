@@ -360,13 +360,14 @@ _NOW = Flag(
 )
 _WAIT = Flag(
     "wait",
-    "Wait until all holders have the new root and a leaf under it. If they stall, name them and exit with 1.",
+    "Wait until all hosts and other holders of leaves have the new root and a new leaf. If some make no progress, "
+    "name them and exit with 1.",
     takes=Takes.NOTHING,
 )
 _ALLOW_WITHDRAWN = Flag(
     "allow-withdrawn-root",
-    "Let a withdrawn root return whose own key is safe. Every intermediate that the cluster held below it must have "
-    "expired before the new one begins. Upgrade workload agents of release 0.2.0 first.",
+    "Use a withdrawn root again, if the key of that root is safe. Every intermediate that the cluster had below the root must "
+    "have expired before the new intermediate becomes valid. Upgrade workload agents of release 0.2.0 first.",
     takes=Takes.NOTHING,
 )
 _FORCE_FLAG = Flag(
@@ -379,7 +380,7 @@ COMMANDS = (
     Command(
         words="config replace",
         description="Replace the CA configuration. Settings that the file omits return to their defaults; root and "
-        "secrets stay. If the file contains the ModifyIndex that get-config printed, the change is refused when "
+        "secrets stay. If the file contains the ModifyIndex that `caserver config` printed, the change is refused when "
         "somebody else has changed the configuration since then.",
         example="caserver config replace -config-file=ca.json",
         flags=api_flags(_FILE, _FORCE_FLAG, DRY_RUN, _FORMAT),
@@ -387,7 +388,7 @@ COMMANDS = (
     ),
     Command(
         words="config plan",
-        description="Show what set-config would do. Nothing changes.",
+        description="Show what `caserver config replace` would do. Nothing changes.",
         example="caserver config plan -config-file=ca.json",
         flags=api_flags(_FILE, _FORCE_FLAG, _FORMAT),
         run=_plan,
@@ -397,7 +398,7 @@ COMMANDS = (
         usage="[options] <key>=<value>...",
         arguments=Kind.CONTENT,
         description="Change single settings of the CA. KEY=@FILE reads the value from a file, and KEY= returns to the "
-        "default. A dot reaches into a table: AuthMethod.Params.secret_id=@FILE. Provider=NAME moves the CA to that "
+        "default. A key with dots changes one member of a nested setting: AuthMethod.Params.secret_id=@FILE. Provider=NAME moves the CA to that "
         "provider, and keeps the settings that all providers share. The change is refused if somebody else changes the "
         "configuration at the same time.",
         example="caserver config set LeafCertTTL=24h",
@@ -406,23 +407,23 @@ COMMANDS = (
     ),
     Command(
         words="rotate",
-        description="Replace the root by a new one with the same settings. A root of your own is replaced by a generated "
-        "one. With Vault, the new default issuer at RootPKIPath becomes the root.",
+        description="Replace the root CA by a new root with the same settings. Services keep working, and get new leaves. "
+        "If you supplied the root, or use your company's root, the new root is a generated, self-signed root. With Vault, the new default issuer at RootPKIPath becomes the root.",
         example="caserver rotate -dry-run",
         flags=api_flags(DRY_RUN, _WAIT, _FORCE_FLAG, _FORMAT),
         run=_rotate,
     ),
     Command(
         words="roots csr",
-        description="Print the CSR for an intermediate below your company's root. Its key stays sealed in the cluster, or in the HSM. The "
-        "CSR stays the same until install-chain has used it.",
+        description="Print the CSR for an intermediate below your company's root. The private key stays in the cluster or in the HSM. "
+        "The command prints the same CSR until you run `caserver roots install-chain`.",
         example="caserver roots csr > mesh.csr",
         flags=api_flags(
-            Flag("discard", "Erase the key instead; a certificate for it becomes useless.", takes=Takes.NOTHING),
+            Flag("discard", "Erase the key instead; a certificate for that key becomes useless.", takes=Takes.NOTHING),
             Flag(
                 "subject",
                 'Subject that the company requires, as "/C=DE/O=Example/CN=Mesh CA" or "CN=Mesh CA,O=Example,C=DE". '
-                "Without CN, a unique one is added. A CSR that waits keeps its key.",
+                "Without CN, a unique CN is added. If a CSR is pending already, the new CSR has the same key.",
                 placeholder="name",
                 kind=Kind.TEXT,
             ),
@@ -433,8 +434,9 @@ COMMANDS = (
         words="roots install-chain",
         usage="[options] <file>...",
         arguments=Kind.READ,
-        description="Sign leaves with the intermediate that your company has made of the CSR. The files also hold every CA "
-        "above it and the root, in any order, as PEM, DER or PKCS#7. Below the same root, the trust bundle stays.",
+        description="Install the intermediate that your company has issued for the CSR. The files must also "
+        "hold every CA above the intermediate, including the root. They may be in any order, as PEM, DER or PKCS#7. If the "
+        "root is the same as before, the trust bundle does not change.",
         example="caserver roots install-chain -dry-run mesh.crt company.crt",
         flags=api_flags(DRY_RUN, _FORCE_FLAG, _ALLOW_WITHDRAWN, _FORMAT),
         run=_install_chain,
@@ -447,8 +449,8 @@ COMMANDS = (
     ),
     Command(
         words="rotate undo",
-        description="Activate the former root again. Its key must be in the cluster or the HSM, so undo can leave Vault, but not return "
-        "to it. Other settings stay. A second undo returns to the present root.",
+        description="Activate the former root again. The key of that root must be in the cluster or the HSM. So undo can "
+        "reverse a move to Vault, but not a move away from Vault. Other settings stay. A second undo returns to the present root.",
         example="caserver rotate undo -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=partial(_change, verb="undo", done="Returned to the former root!"),
@@ -457,8 +459,8 @@ COMMANDS = (
         words="roots distrust",
         usage="[options] [<root>]",
         arguments=Kind.TEXT,
-        description="Erase the compromised key of a root. If it is the active root, as it is without an argument, a new "
-        "root replaces it. Proxies trust the old root until you withdraw it.",
+        description="Erase the compromised key of a root. Without an argument, this is the active root, and a new "
+        "root replaces it. Services still trust the old root until you run `caserver roots withdraw`.",
         example="caserver roots distrust -dry-run",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=_distrust,
@@ -467,9 +469,10 @@ COMMANDS = (
         words="roots withdraw",
         usage="[options] <root>",
         arguments=Kind.TEXT,
-        description="Remove a former root from the trust bundle before its last leaf has expired. -dry-run shows which "
-        "services break. Withdrawing your company's root, or a root that it has cross-signed, gives up the company's root "
-        "until every intermediate that the cluster held below it has expired; -dry-run names the date.",
+        description="Remove a former root from the trust bundle now. Leaves under that root then stop working. -dry-run shows which "
+        "services break.\n\nIf you withdraw your company's root, or a root that it has cross-signed, the cluster cannot use the "
+        "company's root for a time. That lasts until every intermediate that the cluster had below the company's root has "
+        "expired; -dry-run names the date.",
         example="caserver roots withdraw -dry-run 5a:1f:09:b2",
         flags=api_flags(DRY_RUN, _NOW, _FORMAT),
         run=_withdraw,

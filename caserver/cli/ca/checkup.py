@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
-from msgspec import to_builtins
 from msgspec.json import decode
 from msgspec.structs import replace
 
@@ -19,7 +17,6 @@ from caserver.cli.ca.notices import check_inherited_tokens, health_document
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import server_now
-from caserver.cli.style import respelled
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse, ca_health
@@ -30,7 +27,9 @@ if TYPE_CHECKING:
     from caserver.pki.diagnosis import TrustBundle
 
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
-_TOO_OLD = "the release of the server is too old"
+_REPORTS = "the reports of workload agents"
+_REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
+TOO_OLD, NO_ACL_READ = "a server runs release 0.3.0 or older", "the token lacks acl:read"
 
 
 def status_of(failure: CommandFailed) -> int:
@@ -43,11 +42,6 @@ def label(check: Check) -> str:
     if check.is_warning:
         return paint("WARN", Colour.WARNING)
     return paint("FAIL", Colour.BAD) if check.remedy else paint("OK", Colour.GOOD)
-
-
-def as_documents(checks: Iterable[Check]) -> Any:
-    """Return checks as JSON. Only the remedies get short names: a result may quote the text of a user."""
-    return to_builtins([replace(each, remedy=respelled(each.remedy, sys.stdout)) for each in checks])
 
 
 class Checkup:
@@ -117,8 +111,10 @@ class Checkup:
             self.holders = found = self._api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
         except CommandFailed as exc:
             is_old = status_of(exc) == HTTPStatus.NOT_FOUND
-            self.unread["the reports of workload agents"] = _TOO_OLD if is_old else str(exc)
+            self.unread[_REPORTS] = TOO_OLD if is_old else str(exc)
             return [] if is_old else [Check("holders", f"not checked: {exc}", "try again", is_warning=True)]
+        if any(0 < (each["MaxLevel"] or 0) < _REPORTS_LEVEL for each in self.upgrade.get("Servers", ())):
+            self.unread[_REPORTS] = TOO_OLD
         return [*check_holders(found, self.now), check_revocation(found, settle=SETTLE, pause=AGENT_PAUSE)]
 
     def _check_hosts(self) -> list[Check]:
@@ -126,7 +122,7 @@ class Checkup:
         try:
             self.hosts = self._api.get("", "/v1/acl/hosts/status", stale="")
         except CommandFailed as exc:
-            reasons = {HTTPStatus.NOT_FOUND.value: _TOO_OLD, HTTPStatus.FORBIDDEN.value: "the token lacks acl:read"}
+            reasons = {HTTPStatus.NOT_FOUND.value: TOO_OLD, HTTPStatus.FORBIDDEN.value: NO_ACL_READ}
             if status_of(exc) != HTTPStatus.UNAUTHORIZED:  # ACLs are off, so no host can join
                 self.unread["the hosts"] = reasons.get(status_of(exc), str(exc))
         return ca_health.check_hosts(self.hosts)

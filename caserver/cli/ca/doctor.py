@@ -7,22 +7,24 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.checkup import Checkup, as_documents, label
+from caserver.cli.ca.checkup import Checkup, label
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.ca.notices import health_document
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
-from caserver.cli.output import counted, format_flag, left, show
+from caserver.cli.output import counted, format_flag, left, show, with_short_remedies
 from caserver.cli.style import is_released
 from caserver.common.text.fields import Secret
+from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
     from caserver.client.probe import Probe
-    from caserver.pki.diagnosis import Check, TrustBundle
+    from caserver.pki.diagnosis import TrustBundle
 
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
 _ASKING = 5  # seconds by which a later answer of the server is ahead of the first one
@@ -151,7 +153,7 @@ def _connect(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> tupl
 def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
     """Print the checks and return the exit code."""
     healthy = not any(each.remedy and not each.is_warning for each in checks)
-    document = {"Healthy": healthy, "Checks": as_documents(checks)}
+    document = {"Healthy": healthy, "Checks": with_short_remedies(to_builtins(checks))}
     show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks) + _verdict(checks))
     return 0 if healthy else 1
 
@@ -185,10 +187,11 @@ def _one_line(text: str) -> str:
 COMMANDS = (
     Command(
         words="doctor",
-        description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, it checks the whole "
-        "CA: servers, provider, chains, clocks, expiry, and what the holders of leaves report. It also says how long a "
-        "revocation would take. The exit code is 1 if something is wrong. Missing ACLs, HTTPS, "
-        "backups or servers are warnings, which do not change it.",
+        description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, the command checks "
+        "the whole CA: servers, provider, chains, clocks, expiry, and the reports of the workload agents. It also says how "
+        "long a revocation would take. In a new cluster, `caserver doctor` waits up to 30 s for the first election.\n\n"
+        "The exit code is 1 if a check fails. Missing ACLs, HTTPS, backups or servers are only warnings, and a warning does "
+        "not change the exit code.",
         example="caserver doctor -tls=payments.internal:8443",
         flags=api_flags(
             Flag(

@@ -28,7 +28,7 @@ class _Stage(NamedTuple):
 
 
 # A server that is starting cannot be told from a stopped one, nor a new token from a wrong one. So these waits are short.
-_LISTENER = _Stage("a server to accept connections", 3)
+_LISTENER = _Stage("a server to accept connections", 5)
 _ELECTION = _Stage("the new cluster to elect its first leader", 30)
 _TOKEN = _Stage("the new cluster to accept its token", 3)
 
@@ -43,7 +43,7 @@ def wait_for_first_election(api: API, pause: Callable[[float], None] = pause) ->
                 try:
                     stage = _stage(api, is_new=_ELECTION in waited)
                 except CommandFailed as exc:
-                    stage, failure = _LISTENER if "connection refused" in str(exc).lower() else None, exc
+                    stage, failure = _LISTENER if "connection refused" in str(exc.__cause__) else None, exc
             if stage is None or waited.setdefault(stage, 0) >= stage.seconds:
                 break
             progress.update(f"Waiting up to {stage.seconds} s for {stage.event}.")
@@ -69,5 +69,5 @@ def _stage(api: API, *, is_new: bool) -> _Stage | None:
     try:
         health = health_document(api, "/v1/operator/autopilot/health")
     except CommandFailed as exc:
-        return _TOKEN if status_of(exc) == HTTPStatus.FORBIDDEN and "ACL not found" in str(exc) else None
+        return _TOKEN if status_of(exc) == HTTPStatus.FORBIDDEN and "ACL not found" in str(exc.__cause__) else None
     return _ELECTION if is_new and not all(each["Healthy"] and each["Voter"] for each in health["Servers"]) else None

@@ -8,12 +8,12 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Parsed
-from caserver.cli.output import format_flag, left, server_now, show, table
+from caserver.cli.output import format_flag, left, server_now, show, table, with_short_remedies
 
 
 def _forecast(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).call("Error reading the forecast", "GET", "/v1/connect/ca/forecast")
-    show(parsed, answer.json(), lambda found: _shown(found, server_now(answer.headers)))
+    show(parsed, with_short_remedies(answer.json()), lambda found: _shown(found, server_now(answer.headers)))
 
 
 def _shown(document: Any, now: datetime | None) -> str:
@@ -34,7 +34,8 @@ def _shown(document: Any, now: datetime | None) -> str:
 COMMANDS = (
     Command(
         words="forecast",
-        description="Show everything that expires: what caserver replaces by itself, and what you must replace until when.",
+        description="Show everything that expires, and when. The column By says whether caserver replaces it by itself, "
+        "or whether you must act.",
         flags=api_flags(format_flag("table", "json")),
         run=_forecast,
     ),

@@ -14,7 +14,7 @@ from caserver.cli.ca.holders import SETTLE, Report, Wait, counts, listed, persis
 from caserver.cli.ca.notices import unreachable_partners
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, counted, emit, escaped, format_flag, say
+from caserver.cli.output import as_json, complain, counted, emit, escaped, format_flag, say, with_short_remedies
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.common.text.fields import go_duration
@@ -70,7 +70,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
         report = send({**query, "plan": "true"})
         report = {**report, "Warnings": [*unreachable_partners(api, report["Warnings"]), *report["Warnings"]]}
         if is_json:
-            emit(as_json(report))
+            emit(as_json(with_short_remedies(report)))
         else:
             say(_plan_text(escaped(report), force=parsed.switch("force")))
         return 0
@@ -85,7 +85,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
             complain(f"\n{_UNFINISHED}")
         raise
     if is_json:
-        emit(as_json(report))
+        emit(as_json(with_short_remedies(report)))
     else:
         say(_result_text(escaped(report)) if is_released() else _short_result(escaped(report), escaped(run.postponed)))
     return 1 if report["RootIDs"] else 0
@@ -346,18 +346,19 @@ def _warnings(report: Report) -> list[str]:
 COMMANDS = (
     Command(
         words="revoke",
-        description="End the leaves of a stolen host, token or key. The command deletes the host or token, rotates the root, "
-        "and withdraws the old roots. It takes each step when the holders have confirmed the former one, and names those "
-        "that fail. Repeat it after a repair or an interruption. "
-        "For several hosts or tokens, delete the others first: one revocation ends all their leaves.\n\n"
-        "It cannot end open connections, or reach programs that do not reload their roots. Below your company's root or "
-        "with Vault, it stops new leaves, and says when the stolen ones expire. The exit code is 1 while it is unfinished.",
+        description="Make services refuse the leaves of a stolen host, token or key. The command deletes the host or token, "
+        "rotates the root CA, and withdraws the old roots. Before each step, it waits until the other hosts have confirmed "
+        "the previous step, and it names the hosts that fail. Repeat the command after a repair or an interruption. "
+        "If several hosts or tokens were stolen, delete all but one first: one revocation ends the leaves of all of them.\n\n"
+        "The command cannot close open connections, and cannot reach programs that do not reload their roots. Below your "
+        "company's root or with Vault, the root stays: the thief gets no new leaves, and the command says when the stolen "
+        "leaves expire. The exit code is 1 while the revocation is unfinished.",
         example="caserver revoke -host=web-1",
         flags=api_flags(
             Flag("host", "Name or ID of a stolen host.", takes=Takes.ONE, placeholder="name", kind=Kind.WORD),
             Flag(
                 "service",
-                "Service whose key was copied. Its holders keep working.",
+                "Service whose key was copied. Its hosts keep working, and make new keys.",
                 takes=Takes.ONE,
                 placeholder="name",
                 kind=Kind.SERVICE,
@@ -369,13 +370,13 @@ COMMANDS = (
             Flag("continue", "Continue the unfinished revocation.", takes=Takes.NOTHING),
             Flag(
                 "force",
-                "Skip failing, silent and unknown holders, which cuts them off. Healthy agents still get their time for each "
-                "step. Pods, and an exec_roots that is planned for later, do not.",
+                "Do not wait for holders that fail, are silent or are unknown. Their connections may then fail. The command "
+                "still waits for healthy workload agents, but not for pods or for an exec_roots that is planned for later.",
                 takes=Takes.NOTHING,
             ),
             Flag(
                 "delivered",
-                "Partner that has got the present output of `partner export` as a file. Repeat it for several.",
+                "Partner that has got the present output of `caserver partners export` as a file. Repeat it for several.",
                 takes=Takes.VALUES,
                 placeholder="trust-domain",
                 kind=Kind.TRUST_DOMAIN,

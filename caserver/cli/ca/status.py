@@ -16,7 +16,20 @@ from caserver.cli.ca.holders import listed
 from caserver.cli.ca.notices import problems_of_leader
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
-from caserver.cli.output import as_json, complain, emit, escaped, format_flag, left, say, server_now, show, table, warn
+from caserver.cli.output import (
+    as_json,
+    complain,
+    emit,
+    escaped,
+    format_flag,
+    left,
+    say,
+    server_now,
+    show,
+    table,
+    warn,
+    with_short_remedies,
+)
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, UnexpectedResponse
@@ -64,6 +77,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
                 raise
             if not is_lost:
                 complain(str(exc).partition("\n")[0] + "\nTrying again until the server answers.")
+            if not as_json:
                 progress.update("Unknown: no server answers.", line="")  # the last verdict may no longer hold
             index, shown, is_lost = "", "", True  # a server that was restarted counts anew
             pause(_RETRY)
@@ -240,7 +254,7 @@ def _leaves(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).call("Error querying live leaves", "GET", "/v1/connect/ca/leaves", query=query)
     first = int(parsed.text("offset") or 0)
     as_text = _leaves_text if is_released() else _services_text
-    show(parsed, answer.json(), lambda found: as_text(found, first, server_now(answer.headers)))
+    show(parsed, with_short_remedies(answer.json()), lambda found: as_text(found, first, server_now(answer.headers)))
 
 
 def _services_text(document: Any, first: int, now: datetime | None) -> str:

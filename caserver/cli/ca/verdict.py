@@ -13,11 +13,13 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 
+from msgspec import to_builtins
+
 from caserver.cli.api import API
-from caserver.cli.ca.checkup import Checkup, as_documents, label, status_of
+from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label, status_of
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import CommandFailed
-from caserver.cli.output import counted, left
+from caserver.cli.output import counted, left, with_short_remedies
 from caserver.cli.progress import size_of
 from caserver.cli.style import respelled
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -31,6 +33,10 @@ _TITLE, _LABEL = 12, 6  # columns before a fact, and before a problem or the nex
 _LONG = 4  # lines of the first problem, and of the next step
 _NAMED = 3
 _GENERATED = re.compile(r"CN=pri-\w+\.\w+\.ca\.\w+\.consul")  # subject of a root that caserver or Consul has made
+_TO_KNOW = {
+    TOO_OLD: "to check everything, upgrade the servers: caserver help upgrading",
+    NO_ACL_READ: "to check everything, use a token that also has acl:read: -token-file=FILE",
+}
 _AUTOMATIC = {"Remove": "removes", "Renew": "renews", "Replace": "replaces"}  # first words of actions in the forecast
 
 
@@ -94,16 +100,17 @@ class Verdict:
         """Return the verdict as JSON, followed by the members of ``/v1/connect/ca/status``."""
         return {
             "Verdict": self.word,
-            "Checks": as_documents(self._findings),
+            "Checks": with_short_remedies(to_builtins(self._findings)),
             "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in self._unread.items()],
             "Next": respelled(self._next(), sys.stdout),
-            **self._status,
+            **with_short_remedies(self._status),
         }
 
     def text(self) -> str:
         """Return the screen."""
         width = max(2 * _TITLE, min(_WIDTH, size_of(sys.stdout).columns))
-        facts = [line for title, text in self._facts() for line in _item(title, text, _TITLE, width, 1)]
+        most = 1 if width == _WIDTH else _LONG  # a narrow terminal gets more lines instead of fewer words
+        facts = [line for title, text in self._facts() for line in _item(title, text, _TITLE, width, most)]
         step = _item(paint("Next:", Colour.STRONG), self._next(), _LABEL, width, _LONG)
         problems = self._problems(width, _HEIGHT - len(facts) - len(step) - 4)  # the headline, and three empty lines
         parts = ([paint(self.headline, _COLOURS[self.word])], problems, facts, step)
@@ -205,7 +212,7 @@ class Verdict:
         if self._seen.refusal:
             return self._seen.refusal.remedy
         if self._unread:
-            return "to check everything, use a token that has acl:read, and upgrade servers of older releases"
+            return _TO_KNOW.get(next(iter(self._unread.values())), "try again; `caserver doctor` may show the cause")
         if self._findings:
             return ("for the first warning, " if len(self._findings) > 1 else "") + _remedy(self._findings[0])
         if self._seen.holders.get("HoldersBehind"):
