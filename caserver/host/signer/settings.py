@@ -11,14 +11,15 @@ from msgspec import Struct
 from caserver.client.client import ClientSettings
 from caserver.common.pod_times import REFRESH_MARGIN
 from caserver.common.settings import sources
-from caserver.common.settings.log_settings import read_log_level
+from caserver.common.settings.log_settings import LOG_SETTINGS, read_log_level
 from caserver.common.text.fields import Fields
+from caserver.common.text.setting import Setting, Shape
 from caserver.errors import InvalidConfig
 from caserver.host.signer.rules import Rules, read_rules
 from caserver.host.workload.access import Access, HostKey, JoinedHost
 from caserver.host.workload.access_settings import (
-    KEYS,
     absolute_path,
+    file_keys,
     read_access,
     read_metrics,
     read_seconds,
@@ -27,6 +28,63 @@ from caserver.host.workload.access_settings import (
 
 SIGNER_NAME = "caserver.internal/mesh"
 REFRESH_AFTER = 3600  # seconds
+SETTINGS = (
+    Setting("servers", "The addresses of the caserver servers.", otherwise="required", shape=Shape.LIST),
+    Setting(
+        "ca_file",
+        "A PEM file with the CA that has signed the HTTPS certificates of the servers.",
+        otherwise="the CAs of the system",
+    ),
+    Setting(
+        "token_file",
+        "A file that contains the ACL token of the signer. The signer reads the file again for each request.",
+    ),
+    Setting(
+        "login",
+        "A block with `auth_method` and `bearer_token_file`, instead of a token. The signer [logs "
+        "in](access-control.md#auth-methods) at this auth method with the JWT in this file.",
+    ),
+    Setting(
+        "service",
+        "A [rule](pods.md#rules) that gives one service name to the pods of the service accounts in `accounts`. "
+        "Several accounts can share a service only if one block lists them all.",
+    ),
+    Setting(
+        "namespace",
+        "A [rule](pods.md#rules) for all pods of a Kubernetes namespace. The service name of a pod is `prefix`, "
+        "followed by the name of the pod's service account. No prefix may begin with the prefix of another namespace.",
+    ),
+    Setting(
+        "signer_name",
+        "The name by which pods ask for this signer in their volumes. `rbac.yaml` must have the same name.",
+        default=SIGNER_NAME,
+    ),
+    Setting(
+        "refresh_after",
+        "The age at which the leaf of a pod is replaced. The minimum is `10m`. A leaf is replaced after half of its "
+        "lifetime at the latest.",
+        default=float(REFRESH_AFTER),
+    ),
+    Setting(
+        "cluster_name",
+        "A name for this Kubernetes cluster, which the servers show with its pods. If you copy a Kubernetes cluster, "
+        "give the copy another name. Otherwise each signer reports the pods of the other cluster as gone.",
+    ),
+    Setting(
+        "trust_domain",
+        "The signer accepts certificates only from this trust domain, so it never changes to another CA by mistake.",
+        otherwise="the trust domain of the published roots",
+    ),
+    Setting(
+        "metrics_addr", "The address and port on which the signer serves [`/metrics` and `/ready`](metrics.md#signers)."
+    ),
+    Setting(
+        "kubernetes",
+        "A block that says how to reach the API server of Kubernetes, with `address`, `ca_file` and `token_file`.",
+        otherwise="the values that Kubernetes gives to the signer's pod",
+    ),
+    *LOG_SETTINGS,
+)
 _REFRESH_MAX = 91 * 86400  # the longest lifetime that a pod can ask for
 _ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _LABEL = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
@@ -59,7 +117,7 @@ class Settings(Struct, frozen=True):
 
 def read_settings(paths: Sequence[str], environ: Mapping[str, str]) -> Settings:
     """Read files or directories of files; InvalidConfig with one fault a line. ``environ`` names the API server in a pod."""
-    merged = sources.gather(paths, flags={}, environ={}, keys=KEYS)
+    merged = sources.gather(paths, flags={}, environ={}, keys=file_keys(SETTINGS))
     top = Fields(merged.values, exact=True)
     refresh_after = read_seconds(top, "refresh_after", low=REFRESH_MARGIN, high=_REFRESH_MAX)
     settings = Settings(

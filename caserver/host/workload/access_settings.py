@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
 from caserver.client.client import Client, ClientError, ClientSettings
 from caserver.common.settings.sources import Keys
 from caserver.common.text.fields import Fields
+from caserver.common.text.setting import Setting, Shape, keys_of
 from caserver.common.text.text_files import path_setting
 from caserver.host.workload.access import Access, HostKey, JoinedHost, PlatformLogin
 
-KEYS = Keys(scalars=(), lists=("servers",), open_tables=())  # no environment variables
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+")  # SPIFFE-ID 2.1
 _PASSWORD_FILE = "pkcs12_password_file"  # noqa: S105 - a key
 _SECRET_FILES = ("token_file", "join_file", "bearer_token_file", "key_file", _PASSWORD_FILE)
 CREDENTIALS = ("token_file", "login", "join", "state_dir")
+
+
+def file_keys(settings: Iterable[Setting]) -> Keys:
+    """Return the keys of a program that takes no settings from environment variables."""
+    return Keys(scalars=(), lists=keys_of(settings, Shape.LIST), open_tables=())
 
 
 def read_access(top: Fields, client: ClientSettings, token_file: Path | None = None) -> Access:

@@ -16,26 +16,29 @@ from caserver.common.settings import sources
 from caserver.common.settings.log_settings import read_log_level
 from caserver.common.settings.ownership import read_group, read_mode, read_user
 from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE, Fault, Fields
+from caserver.common.text.setting import defaults_of
 from caserver.common.text.text_files import path_setting
 from caserver.common.text.values import Misread, is_spiffe_id
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.host.workload.access import Access, HostKey, JoinedHost
 from caserver.host.workload.access_settings import (
     CREDENTIALS,
-    KEYS,
     absolute_path,
+    file_keys,
     read_access,
     read_address,
     read_metrics,
     read_seconds,
     read_trust_domain,
 )
+from caserver.host.workload.known_keys import AGENT_SETTINGS, SERVICE_SETTINGS
 from caserver.host.workload.programs import read_command
 from caserver.pki.spiffe import check_service_name, named_service
 
 _HOST = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]+", re.ASCII)
 _Report = Callable[[Fault], object]
-_KEY_MODE = 0o600
+_DEFAULTS = defaults_of(SERVICE_SETTINGS)
+_KEY_MODE = int(_DEFAULTS["key_mode"], 8)
 _SPREAD_MAX = 3600.0  # seconds; a program trusts a withdrawn root for that long
 # The kernel shows this number for every user that has none in the user namespace of the agent; it is "nobody", too.
 _UNMAPPED_USER = 65534
@@ -64,7 +67,7 @@ class Workload(Struct, frozen=True):
         """The socket of this service, which only its user and group can open."""
         if self.socket is None:
             return None
-        return UnixSocket(self.socket, _KEY_MODE if self.group is None else 0o660, self.user, self.group)
+        return UnixSocket(self.socket, 0o600 if self.group is None else 0o660, self.user, self.group)
 
 
 class Settings(Struct, frozen=True):
@@ -111,7 +114,7 @@ def read_settings(
     ``flags`` and ``workloads`` override them. ``client`` and ``token_file`` apply where nothing else is given.
     With ``must_run``, a doubtful command is only a warning: a refusal after an upgrade would let certificates expire.
     """
-    merged = sources.gather(paths, flags=flags or {}, environ={}, keys=KEYS)
+    merged = sources.gather(paths, flags=flags or {}, environ={}, keys=file_keys(AGENT_SETTINGS))
     merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
     top = Fields(merged.values, exact=True)
     variables = Fields({"CONSUL_HTTP_TOKEN_FILE": token_file})
@@ -194,7 +197,7 @@ def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Work
         command=command("exec"),
         pkcs12_password_file=absolute_path(fields, "pkcs12_password_file"),
         roots_command=command("exec_roots"),
-        roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or 0.0,
+        roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or _DEFAULTS["exec_roots_spread"],
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
         check=_check_address(fields),

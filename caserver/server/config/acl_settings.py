@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from caserver.common.text.fields import Fields, Secret
+from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
 
 ALLOW, DENY = "allow", "deny"
-_EXTEND_CACHE = "extend-cache"
-_DOWN_POLICIES = {_EXTEND_CACHE: False, "async-cache": False, DENY: True}  # -> whether to refuse without a leader
+_DOWN_POLICIES = {"extend-cache": False, "async-cache": False, DENY: True}  # -> whether to refuse without a leader
 _TOKEN = re.compile(r"[\x21-\x7e]{1,256}")
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _SHA256 = re.compile(r"[0-9a-fA-F]{64}")
@@ -44,10 +44,10 @@ def read_acl(reader: ConfigReader, given: Mapping[str, object]) -> ACLSettings:
     """Read the ``acl`` table."""
     fields = reader.section("acl", given)
     enabled = fields.flag("enabled")
-    default_policy = fields.text("default_policy") or ALLOW
+    default_policy = fields.text("default_policy") or DEFAULTS["acl.default_policy"]
     if default_policy not in (ALLOW, DENY):
         fields.fault("default_policy", f'"{default_policy}" is not a policy', "use deny or allow")
-    down_policy = fields.text("down_policy") or _EXTEND_CACHE
+    down_policy = fields.text("down_policy") or DEFAULTS["acl.down_policy"]
     if down_policy not in _DOWN_POLICIES:
         remedy = 'use extend-cache or deny ("allow" would open this server to every client when it loses the leader)'
         fields.fault("down_policy", f'"{down_policy}" is not supported', remedy)

@@ -17,7 +17,6 @@ from caserver.common.net.host_port import host_port
 from caserver.common.settings import sources
 from caserver.common.settings.log_settings import read_log_level
 from caserver.common.settings.paths import may_reach
-from caserver.common.settings.sources import Keys
 from caserver.common.text.fields import Fault, Fields, Secret
 from caserver.errors import InvalidConfig
 from caserver.server.config.acl_settings import ACLSettings, read_acl
@@ -33,8 +32,9 @@ from caserver.server.config.addresses import (
 from caserver.server.config.audit_settings import AuditSettings, read_audit
 from caserver.server.config.consul_keys import JOIN_KEYS
 from caserver.server.config.device_settings import DeviceSettings, read_device
-from caserver.server.config.former_keys import RENAMED, without_sources
+from caserver.server.config.former_keys import without_sources
 from caserver.server.config.interfaces import local_interfaces
+from caserver.server.config.known_keys import DEFAULTS, KEYS
 from caserver.server.config.listeners import (
     HTTPSettings,
     Limits,
@@ -57,87 +57,6 @@ from caserver.server.config.servers import (
 )
 from caserver.server.config.snapshot_settings import SnapshotSettings, read_snapshot
 from caserver.server.config.tls_settings import CheckTLS, TLSFiles, read_tls
-
-KEYS = Keys(
-    scalars=(
-        "node_name",
-        "datacenter",
-        "data_dir",
-        "bind_addr",
-        "advertise_addr",
-        "client_addr",
-        "addresses.http",
-        "addresses.https",
-        "unix_sockets.user",
-        "unix_sockets.group",
-        "unix_sockets.mode",
-        "cluster_secret",
-        "cluster_secret_file",
-        "join_existing",
-        "log_level",
-        "log_json",
-        "ca_file",
-        "ca_path",
-        "cert_file",
-        "key_file",
-        "verify_incoming",
-        "verify_incoming_https",
-        "tls.auto",
-        "tls.names",
-        "tls_cipher_suites",
-        "tls_min_version",
-        "tls_prefer_server_cipher_suites",
-        "acl.enabled",
-        "acl.default_policy",
-        "acl.down_policy",
-        "acl.tokens.initial_management",
-        "acl.tokens.initial_management_sha256",
-        "acl.tokens.master",
-        "acl.tokens.agent",
-        "audit.file",
-        "audit.required",
-        "snapshot.dir",
-        "snapshot.interval",
-        "snapshot.retain",
-        "connect.enabled",
-        "connect.ca_provider",
-        "connect.file_dir",
-        "connect.authorize_default",
-        "connect.pkcs11.module",
-        "connect.pkcs11.token",
-        "connect.pkcs11.pin_file",
-        "connect.pkcs11.sign_timeout",
-        "connect.pkcs11.login_timeout",
-        "connect.pkcs11.key_timeout",
-        "default_intention_policy",
-        "ports.http",
-        "ports.https",
-        "ports.server",
-        "ports.forward",
-        "performance.raft_multiplier",
-        "performance.rpc_hold_timeout",
-        "limits.http_max_conns_per_client",
-        "limits.http_max_blocked_queries",
-        "limits.http_unauthenticated_per_second",
-        "limits.leaf_cache_max",
-        "http_config.allow_insecure_http",
-        "http_config.allow_unauthenticated_https",
-        "http_config.allowed_hosts",
-        "http_config.block_endpoints",
-        "http_config.allow_write_http_from",
-        "ui_config.enabled",
-    ),
-    lists=(
-        "cluster_secret",
-        "tls.names",
-        "http_config.allowed_hosts",
-        "http_config.block_endpoints",
-        "http_config.allow_write_http_from",
-    ),
-    open_tables=("connect.ca_config", "http_config.response_headers", "peer"),
-    renamed=RENAMED,
-    deny_lists=("http_config.block_endpoints",),
-)
 
 _DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 CheckCA = Callable[["ConnectSettings"], object]  # raises InvalidConfig
@@ -346,7 +265,9 @@ def _warn_of_separate_ca(reader: ConfigReader, datacenter: str) -> None:
 
 
 def _datacenter(top: Fields) -> str:
-    datacenter = (top.text("datacenter") or "dc1").lower()  # lower case as in Consul: it is part of every identity
+    datacenter = (
+        top.text("datacenter") or DEFAULTS["datacenter"]
+    ).lower()  # lower case as in Consul: it is part of every identity
     if not _DATACENTER.fullmatch(datacenter):
         top.fault("datacenter", f'"{datacenter}" is not a datacenter name', "use letters, digits, hyphens, underscores")
     return datacenter
@@ -370,8 +291,8 @@ def _data_dir(reader: ConfigReader, top: Fields) -> Path | None:
 
 def _performance(reader: ConfigReader, given: Mapping[str, object]) -> tuple[int, float]:
     fields = reader.section("performance", given)
-    multiplier = fields.integer("raft_multiplier", 3, low=1, high=10)
-    hold_timeout = fields.duration("rpc_hold_timeout", 7.0, low=0.1, high=60.0)
+    multiplier = fields.integer("raft_multiplier", DEFAULTS["performance.raft_multiplier"], low=1, high=10)
+    hold_timeout = fields.duration("rpc_hold_timeout", DEFAULTS["performance.rpc_hold_timeout"], low=0.1, high=60.0)
     reader.done(fields)
     return multiplier, hold_timeout
 

@@ -14,12 +14,13 @@ from caserver.common.net.unix_socket import PATH_MAX, SCHEME, UnixSocket
 from caserver.common.settings.ownership import read_group, read_mode, read_user
 from caserver.common.text.fields import Fields
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_loopback, read_hosts
+from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
 from caserver.server.config.servers import FORWARD_PORT, PORT_MAX, SERVER_PORT, Peer
 
-HTTP_PORT = 8500
-HTTPS_PORT = 8501
-BLOCKED_QUERIES = 5000  # default of ``Limits.http_max_blocked_queries``
+HTTP_PORT: int = DEFAULTS["ports.http"]
+HTTPS_PORT: int = DEFAULTS["ports.https"]
+BLOCKED_QUERIES: int = DEFAULTS["limits.http_max_blocked_queries"]
 DISABLED = -1  # port number that turns a listener off
 
 _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}")
@@ -79,7 +80,7 @@ class HTTPSettings(Struct, frozen=True):
 def read_listen_on(reader: ConfigReader, top: Fields) -> ListenOn:
     """Read ``addresses`` with ``client_addr`` as the default; sockets get the owner and mode in ``unix_sockets``."""
     make_socket = _sockets(reader, top.mapping("unix_sockets"))
-    default = _http_addresses(top, "client_addr", ("127.0.0.1",), make_socket)
+    default = _http_addresses(top, "client_addr", (DEFAULTS["client_addr"],), make_socket)
     fields = reader.section("addresses", top.mapping("addresses"))
     http, https = (
         _http_addresses(fields, "http", default, make_socket),
@@ -169,10 +170,14 @@ def read_limits(reader: ConfigReader, given: Mapping[str, object]) -> Limits:
     """Read the ``limits`` table."""
     fields = reader.section("limits", given)
     limits = Limits(
-        http_max_conns_per_client=fields.integer("http_max_conns_per_client", 200, low=0),
+        http_max_conns_per_client=fields.integer(
+            "http_max_conns_per_client", DEFAULTS["limits.http_max_conns_per_client"], low=0
+        ),
         http_max_blocked_queries=fields.integer("http_max_blocked_queries", BLOCKED_QUERIES, low=1),
-        http_unauthenticated_per_second=fields.integer("http_unauthenticated_per_second", 100, low=0),
-        leaf_cache_max=fields.integer("leaf_cache_max", 10_000, low=1),
+        http_unauthenticated_per_second=fields.integer(
+            "http_unauthenticated_per_second", DEFAULTS["limits.http_unauthenticated_per_second"], low=0
+        ),
+        leaf_cache_max=fields.integer("leaf_cache_max", DEFAULTS["limits.leaf_cache_max"], low=1),
     )
     reader.done(fields)
     return limits
@@ -189,7 +194,7 @@ def read_http(reader: ConfigReader, top: Fields) -> HTTPSettings:
         _networks(fields, "allow_write_http_from"),
         _headers(fields, "response_headers"),
         fields.flag("allow_unauthenticated_https"),
-        ui.flag("enabled", default=True),
+        ui.flag("enabled", default=DEFAULTS["ui_config.enabled"]),
     )
     reader.done(fields)
     reader.done(ui, strict=False)  # the first release ignored this table

@@ -15,11 +15,12 @@ from caserver.common.text.text_files import Unreadable, path_setting, read_text
 from caserver.common.text.values import host_name
 from caserver.server.config.addresses import is_host, is_wildcard, read_address
 from caserver.server.config.interfaces import Interface, expand, local_interfaces
+from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
 from caserver.server.keys.keyring import decode_secret
 
-SERVER_PORT = 8300
-FORWARD_PORT = 8303
+SERVER_PORT: int = DEFAULTS["ports.server"]
+FORWARD_PORT: int = DEFAULTS["ports.forward"]
 PORT_MAX = 65535
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62})")
 _NAME_REMEDY = "use up to 63 letters, digits, dots, hyphens and underscores"

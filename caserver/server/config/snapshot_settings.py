@@ -7,6 +7,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
 
 
@@ -14,8 +15,8 @@ class SnapshotSettings(Struct, frozen=True):
     """Where and how often this server writes backups."""
 
     dir: Path | None = None  # None: no backups
-    interval: float = 3600.0  # seconds
-    retain: int = 48  # files
+    interval: float = DEFAULTS["snapshot.interval"]  # seconds
+    retain: int = DEFAULTS["snapshot.retain"]  # files
 
 
 def read_snapshot(reader: ConfigReader, given: Mapping[str, object]) -> SnapshotSettings:

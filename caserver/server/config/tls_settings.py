@@ -13,12 +13,13 @@ from caserver.common.text.fields import Fields
 from caserver.common.text.text_files import path_setting
 from caserver.errors import InvalidConfig
 from caserver.server.config.addresses import is_host, is_wildcard
+from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
 
 # Consul's name of a version -> whether it is supported.
 _VERSIONS = {"tls10": False, "tls11": False, "tls12": True, "tls13": True}
 _NEWER = {"TLSv1_0": "tls10", "TLSv1_1": "tls11", "TLSv1_2": "tls12", "TLSv1_3": "tls13"}  # since Consul 1.12
-_MIN = "tls12"
+_MIN: str = DEFAULTS["tls_min_version"]
 # Consul's cipher suites with forward secrecy and authenticated encryption -> their names in OpenSSL.
 _SUITES = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256": "ECDHE-ECDSA-AES128-GCM-SHA256",

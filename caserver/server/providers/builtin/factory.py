@@ -10,6 +10,7 @@ from typing import NamedTuple
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text import pem
 from caserver.common.text.fields import REDACTED, Fault, Fields
+from caserver.common.text.setting import keys_of
 from caserver.errors import InvalidConfig
 from caserver.pki.given_chain import read_chain, with_key
 from caserver.pki.operator_root import (
@@ -21,6 +22,7 @@ from caserver.pki.operator_root import (
 )
 from caserver.server.keys.private_keys import KeySetting, OperatorKey, SignOnlyKey
 from caserver.server.providers.builtin.provider import BuiltinProvider, Root
+from caserver.server.providers.known_keys import BUILTIN_SETTINGS
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import Provider, ProviderFactory
 from caserver.server.state.settings.config_reader import ConfigReader
@@ -50,7 +52,7 @@ class _WithoutURI(ProviderSettings, frozen=True):
 class BuiltinFactory(ProviderFactory):
     """The provider ``consul``."""
 
-    keys = ("PrivateKey", "RootCert", WITHOUT_URI)
+    keys = keys_of(BUILTIN_SETTINGS)
 
     def __init__(self, clock: Clock, entropy: Entropy, workers: Workers) -> None:
         self._clock = clock

@@ -9,11 +9,13 @@ from collections.abc import Mapping
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Fields
+from caserver.common.text.setting import keys_of
 from caserver.pki.operator_root import WITHOUT_URI
 from caserver.server.config.device_settings import is_uri
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.builtin.factory import read_root_cert
 from caserver.server.providers.builtin.provider import Root
+from caserver.server.providers.known_keys import PKCS11_SETTINGS
 from caserver.server.providers.pkcs11.device import Device, Module, is_trial_label
 from caserver.server.providers.pkcs11.provider import DeviceProvider
 from caserver.server.providers.ports import Provider, ProviderFactory, SharedDevice
@@ -51,7 +53,7 @@ class DeviceAbilities(ProviderSettings, frozen=True):
 class Pkcs11Factory(ProviderFactory):
     """The provider ``pkcs11``."""
 
-    keys = ("KeyLabel", "RootCert", WITHOUT_URI)
+    keys = keys_of(PKCS11_SETTINGS)
     device: Device
 
     def __init__(

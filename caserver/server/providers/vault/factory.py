@@ -10,11 +10,13 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.text.setting import keys_of
 from caserver.errors import InvalidConfig
 from caserver.server.keys.private_keys import SignOnlyKey
+from caserver.server.providers.known_keys import VAULT_SETTINGS
 from caserver.server.providers.ports import Backend, Leftovers, Provider, ProviderFactory
 from caserver.server.providers.vault import config_keys, naming
-from caserver.server.providers.vault.settings import FIELDS, VaultConfiguration, VaultLocal
+from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.server.state.settings.configuration import CAConfiguration, Reading
 from caserver.server.state.stored.model import CARoot
 
@@ -27,7 +29,7 @@ POOL_SIZE = 8  # threads, and connections to one server
 class VaultFactory(ProviderFactory):
     """The provider ``vault``, and the cleanup after former configurations; all of them share their sessions."""
 
-    keys = tuple(FIELDS)
+    keys = keys_of(VAULT_SETTINGS)
     inner_keys = config_keys.AUTH_KEYS
 
     def __init__(

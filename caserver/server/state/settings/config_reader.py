@@ -12,26 +12,89 @@ from dataclasses import replace
 from msgspec import UNSET, UnsetType, structs
 
 from caserver.common.text.fields import Fault, Fields, fold, format_go_duration
+from caserver.common.text.setting import Setting, keys_of
 from caserver.pki.dns_names import COMMON_NAME_MAX, DOMAINS_MAX, common_name, domain_of
 from caserver.pki.spiffe import choice_problem, normalise_cluster_id
 from caserver.server.state.stored.model import HOUR, Effective
 
-SHARED_KEYS = (
-    "LeafCertTTL",
-    "IntermediateCertTTL",
-    "RootCertTTL",
-    "RotationPeriod",
-    "AutoRotate",
-    "PrivateKeyType",
-    "PrivateKeyBits",
-    "CSRMaxPerSecond",
-    "CSRMaxConcurrent",
-    "LeafDNSNames",
-    "LeafCommonName",
-    "ClusterID",
-    "TrustDomain",
-    "SkipValidate",
+_DEFAULT = Effective()
+SHARED_SETTINGS = (
+    Setting(
+        "LeafCertTTL", "The lifetime of leaves, from `1h` to `8760h` (one year).", default=float(_DEFAULT.leaf_ttl)
+    ),
+    Setting(
+        "IntermediateCertTTL",
+        "The lifetime of intermediate certificates. It must be at least three times `LeafCertTTL`.",
+        default=float(_DEFAULT.intermediate_ttl),
+    ),
+    Setting(
+        "RootCertTTL",
+        "The lifetime of the root CA certificates that caserver generates. It must be at least `IntermediateCertTTL`.",
+        default=float(_DEFAULT.root_ttl),
+    ),
+    Setting(
+        "RotationPeriod",
+        "The time between two automatic rotations. It has an effect only with `AutoRotate`.",
+        default=float(_DEFAULT.rotation_period),
+    ),
+    Setting(
+        "AutoRotate",
+        "Replaces a root that caserver has generated [automatically](roots.md#automatic-rotation), after each "
+        "`RotationPeriod`.",
+        default=_DEFAULT.auto_rotate,
+    ),
+    Setting(
+        "PrivateKeyType",
+        "The type of the CA's key: `ec` or `rsa`. Changing it rotates the root.",
+        default=_DEFAULT.private_key_type,
+    ),
+    Setting(
+        "PrivateKeyBits",
+        "The size of the CA's key. For `ec` it is 256, 384 or 521; 224 works with a warning. For `rsa` it is 2048 or "
+        "4096. Changing it rotates the root.",
+        default=_DEFAULT.private_key_bits,
+    ),
+    Setting(
+        "CSRMaxPerSecond",
+        "How many leaves the cluster signs each second at most. Further requests get the status 429. 0 means no "
+        "limit. `caserver init` writes 300 into the files of a new cluster.",
+        default=int(_DEFAULT.csr_max_per_second),
+    ),
+    Setting(
+        "CSRMaxConcurrent",
+        "How many leaves the cluster signs at the same time at most. It applies only if `CSRMaxPerSecond` is 0. 0 "
+        "means no limit.",
+        default=_DEFAULT.csr_max_concurrent,
+    ),
+    Setting(
+        "LeafDNSNames",
+        "Up to 8 templates that give every leaf a [DNS name](providers.md#dns-names), such as "
+        "`{service}.mesh.internal`. Each template is `{service}.` followed by a domain in lower case.",
+    ),
+    Setting(
+        "LeafCommonName",
+        "The template for the [common name](providers.md#common-name) of every leaf. It must be one of the templates "
+        "in `LeafDNSNames`. It needs [cluster level](releases.md#cluster-levels) 3 or higher.",
+    ),
+    Setting(
+        "ClusterID",
+        "The UUID in the trust domain `UUID.consul`. You can set it only for a new CA, in the configuration file of "
+        "the servers.",
+        otherwise="taken from your root, or generated",
+    ),
+    Setting(
+        "TrustDomain",
+        "A [trust domain of your choice](providers.md#a-chosen-trust-domain), such as `example.org`. You can set it "
+        "only for a new CA, and not together with `ClusterID`. It needs [cluster level](releases.md#cluster-levels) 3 "
+        "or higher.",
+        otherwise="`UUID.consul`",
+    ),
+    Setting(
+        "SkipValidate",
+        "caserver refuses this setting of Consul, because it would turn off the checks of the lifetimes.",
+    ),
 )
+SHARED_KEYS = keys_of(SHARED_SETTINGS)
 
 # Ranges of Consul's CommonCAProviderConfig.Validate; ``ours`` marks an additional one.
 _LEAF_TTL_MIN = 1 * HOUR
@@ -59,7 +122,7 @@ class ConfigReader:
 
     def decode(self, own: Callable[[Fields], object]) -> Effective:
         """Decode the shared keys, and those of the provider with ``own``. A value of a wrong type becomes the default."""
-        fields, default = self.fields, Effective()
+        fields, default = self.fields, _DEFAULT
         already = len(fields.faults)
         effective = Effective(
             leaf_ttl=int(fields.duration("LeafCertTTL", default.leaf_ttl)),

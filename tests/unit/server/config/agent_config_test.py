@@ -12,8 +12,9 @@ import pytest
 from caserver.common.settings.sources import excess_mode
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.server.config.agent_config import KEYS, AgentConfig, ConnectSettings
+from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.config.consul_keys import IGNORED
+from caserver.server.config.known_keys import KEYS
 from caserver.server.config.listeners import Limits, Ports
 from caserver.server.config.servers import Peer
 from caserver.server.providers.vault.settings import VaultLocal
