@@ -26,7 +26,7 @@ class Metric(Struct, frozen=True):
 
     name: str
     kind: Kind
-    meaning: str
+    meaning: str  # whole sentences in plain text, for the HELP line and the manual
     labels: tuple[str, ...] = ()
     suffix: str = "_total"  # of our own counters in Prometheus
 
@@ -49,71 +49,195 @@ def _sample(name: str, meaning: str, *labels: str) -> Metric:
     return Metric(name, Kind.SAMPLE, meaning, labels)
 
 
-ROOT_EXPIRY = _gauge("consul.mesh.active-root-ca.expiry", "seconds until the active root expires")
-SIGNING_EXPIRY = _gauge("consul.mesh.active-signing-ca.expiry", "seconds until the intermediate certificate expires")
+ROOT_EXPIRY = _gauge(
+    "consul.mesh.active-root-ca.expiry", "The number of seconds until the active root CA certificate expires."
+)
+SIGNING_EXPIRY = _gauge(
+    "consul.mesh.active-signing-ca.expiry",
+    "The number of seconds until the certificate that signs leaves expires. That is the intermediate, or the root if "
+    "there is no intermediate.",
+)
 TOKEN_EXPIRY = _gauge(
-    "caserver.provider.token_expiry_seconds", "seconds until the token of the CA provider expires, on the leader"
+    "caserver.provider.token_expiry_seconds",
+    "The number of seconds until the Vault token expires. Only the leader reports it.",
 )
-DEGRADED = _gauge("caserver.degraded", "1 for each code that /v1/status/ready of this server lists", "code")
+DEGRADED = _gauge(
+    "caserver.degraded",
+    "The value is 1 for each problem that this server reports at /v1/status/ready. The label has the health code.",
+    "code",
+)
 EXPIRING = _gauge(
-    "caserver.expiring_seconds", "seconds until a person must have replaced this, from 90 days before on", "subject"
+    "caserver.expiring_seconds",
+    "The number of seconds that an operator has left to replace the certificate or token in the label. It appears 90 "
+    "days before that deadline.",
+    "subject",
 )
-TLS_EXPIRY = _gauge("consul.agent.tls.cert.expiry", "seconds until the HTTPS certificate of this server expires")
-LEDGER_LEAVES = _gauge("caserver.ledger.leaves", "leaves in the ledger")
-ACL_FULLNESS = _gauge("caserver.acl.fullness", "size of hosts and tokens as a share of their limit")
-LEAVES_SIGNED = _counter("caserver.leaves.signed", "leaves signed by this server as leader")
-CSR_REFUSED = _counter("caserver.csr.refused", "signing requests refused by this server as leader", "reason")
-AUDIT_LINES = _gauge("caserver.audit.sequence", "sequence number of the last line in the audit trail of this server")
-BACKUP_AGE = _gauge("caserver.backup.age_seconds", "seconds since the last good automatic backup of this server")
-CACHE_ENTRIES = _gauge("consul.cache.entries_count", "leaves in the cache of this server")
+TLS_EXPIRY = _gauge(
+    "consul.agent.tls.cert.expiry", "The number of seconds until the HTTPS certificate of this server expires."
+)
+LEDGER_LEAVES = _gauge(
+    "caserver.ledger.leaves",
+    "The number of issued leaves that the cluster has on record. It removes a leaf from the record after the leaf has "
+    "expired.",
+)
+ACL_FULLNESS = _gauge(
+    "caserver.acl.fullness", "How full the storage for hosts and tokens is, from 0 (empty) to 1 (at the limit)."
+)
+LEAVES_SIGNED = _counter(
+    "caserver.leaves.signed", "The number of leaves that this server has signed while it was the leader."
+)
+CSR_REFUSED = _counter(
+    "caserver.csr.refused",
+    "The number of certificate requests that this server has refused while it was the leader.",
+    "reason",
+)
+AUDIT_LINES = _gauge(
+    "caserver.audit.sequence", "The sequence number of the last line in the audit trail of this server."
+)
+BACKUP_AGE = _gauge(
+    "caserver.backup.age_seconds",
+    "The number of seconds since the last successful automatic backup of this server. It is absent if the server "
+    "knows of no backup.",
+)
+CACHE_ENTRIES = _gauge("consul.cache.entries_count", "The number of leaves in the cache of this server.")
 
 _HOLDER = "service", "holder", "reason"
-HOLDERS_FAILING = _gauge("caserver.holders.failing", "holders that report this failure", "reason")
-HOLDERS_AT_RISK = _gauge("caserver.holders.at_risk", "holders that break unless they take the present roots")
-HOLDER_FAILS = _gauge("caserver.holder.fails", "1 for each of the first holders that report a failure", *_HOLDER)
+HOLDERS_FAILING = _gauge(
+    "caserver.holders.failing",
+    "The number of holders that report a failure, such as a failed reload of their program.",
+    "reason",
+)
+HOLDERS_AT_RISK = _gauge(
+    "caserver.holders.at_risk",
+    "The number of holders that lack the current roots, and whose connections will fail unless they get these roots.",
+)
+HOLDER_FAILS = _gauge(
+    "caserver.holder.fails",
+    "The value is 1 for a holder that reports a failure. At most 20 holders are listed.",
+    *_HOLDER,
+)
 HOLDER_BREAKS = _gauge(
-    "caserver.holder.breaks_in_seconds", "seconds until each of the first holders at risk breaks", *_HOLDER
+    "caserver.holder.breaks_in_seconds",
+    "The number of seconds until the connections of a holder with outdated roots fail. At most 20 holders are listed, "
+    "including the most urgent holder.",
+    *_HOLDER,
 )
-SURVEYS = _counter("caserver.holders.surveys", "times that this server has judged all holders for its signals")
+SURVEYS = _counter(
+    "caserver.holders.surveys",
+    "How often this server has evaluated the reports of all holders, for commands, metrics or the web page.",
+)
 
-HTTP_REQUESTS = _counter("caserver.http.requests", "answered requests", "path", "method", "status")
-HTTP_BLOCKED = _gauge("caserver.http.blocked_queries", "blocking queries that wait on this server")
+HTTP_REQUESTS = _counter(
+    "caserver.http.requests", "The number of HTTP requests that this server has answered.", "path", "method", "status"
+)
+HTTP_BLOCKED = _gauge(
+    "caserver.http.blocked_queries", "The number of blocking queries that are waiting on this server."
+)
 
-AUTOPILOT_HEALTHY = _gauge("consul.autopilot.healthy", "1 if all servers are healthy, on the leader")
+AUTOPILOT_HEALTHY = _gauge(
+    "consul.autopilot.healthy", "The value is 1 if all servers are healthy. Only the leader reports it."
+)
 FAILURE_TOLERANCE = _gauge(
-    "consul.autopilot.failure_tolerance", "servers that may fail before the quorum is lost, on the leader"
+    "consul.autopilot.failure_tolerance",
+    "How many more servers may fail before the cluster loses its majority. Only the leader reports it.",
 )
-IS_LEADER = _gauge("consul.server.isLeader", "1 on the leader, 0 elsewhere")
-TERM = _gauge("caserver.raft.term", "Raft term")
-VOTER = _gauge("caserver.raft.voter", "1 if this server is a voter")
-LAST_INDEX = _gauge("consul.raft.last_index", "last entry in the log of this server")
-COMMIT_INDEX = _gauge("consul.raft.commit_index", "last committed entry")
-APPLIED_INDEX = _gauge("consul.raft.applied_index", "last applied entry")
-QUEUE = _gauge("caserver.raft.queue", "pending proposals and consistent reads on this server")
+IS_LEADER = _gauge("consul.server.isLeader", "The value is 1 on the leader, and 0 on the other servers.")
+TERM = _gauge("caserver.raft.term", "The current Raft term. This number rises with each election.")
+VOTER = _gauge("caserver.raft.voter", "The value is 1 if this server may vote in the election of a leader.")
+LAST_INDEX = _gauge(
+    "consul.raft.last_index", "The number of the last entry in this server's copy of the replicated log."
+)
+COMMIT_INDEX = _gauge(
+    "consul.raft.commit_index",
+    "The number of the last log entry that is committed, which means that a majority of the servers has stored it.",
+)
+APPLIED_INDEX = _gauge(
+    "consul.raft.applied_index", "The number of the last log entry that this server has applied to its data."
+)
+QUEUE = _gauge(
+    "caserver.raft.queue", "The number of writes and consistent reads that are waiting for replication on this server."
+)
 LEADER_CONTACT = _gauge(
-    "caserver.raft.leader_contact_seconds", "seconds since the last message of the leader; 0 on the leader"
+    "caserver.raft.leader_contact_seconds",
+    "The number of seconds since this server last heard from the leader. It is 0 on the leader.",
 )
-CAMPAIGNS = _counter("consul.raft.state.candidate", "elections in which this server was a candidate")
-WINS = _counter("consul.raft.state.leader", "elections that this server won")
-LEADER_CHANGES = _counter("caserver.raft.leader_changes", "changes of the leader")
-COMMIT_TIME = _sample("consul.raft.commitTime", "time from proposal to commit, on the leader")
-APPLY_TIME = _sample("consul.raft.fsm.apply", "time to apply a command")
-FSYNC_TIME = _sample("caserver.raft.fsync_seconds", "seconds to flush the journal to disk")
-PEER_CONNECTED = _gauge("caserver.raft.peer.connected", "1 if the connection to the peer is up", "peer")
-PEER_CONTACT = _gauge("caserver.raft.peer.contact_seconds", "seconds since the last message of the peer", "peer")
-PEER_LAG = _gauge("caserver.raft.peer.lag", "log entries that the peer is behind, on the leader", "peer")
-REFUSED_MESSAGES = _counter("caserver.raft.refused", "invalid messages of peers", "rule")
-LINK_EVENTS = _counter("caserver.raft.links", "refused and failed connections between servers", "event")
+CAMPAIGNS = _counter("consul.raft.state.candidate", "The number of elections in which this server was a candidate.")
+WINS = _counter("consul.raft.state.leader", "The number of elections that this server has won.")
+LEADER_CHANGES = _counter("caserver.raft.leader_changes", "How often this server has seen a new leader.")
+COMMIT_TIME = _sample(
+    "consul.raft.commitTime",
+    "The milliseconds until a majority of the servers has stored a write. Only the leader reports it.",
+)
+APPLY_TIME = _sample(
+    "consul.raft.fsm.apply", "The milliseconds that this server needs to apply one log entry to its data."
+)
+FSYNC_TIME = _sample(
+    "caserver.raft.fsync_seconds", "The seconds that this server needs to flush new log entries to its disk."
+)
+PEER_CONNECTED = _gauge(
+    "caserver.raft.peer.connected", "The value is 1 if this server is connected to the server in the label.", "peer"
+)
+PEER_CONTACT = _gauge(
+    "caserver.raft.peer.contact_seconds",
+    "The number of seconds since this server last heard from the server in the label.",
+    "peer",
+)
+PEER_LAG = _gauge(
+    "caserver.raft.peer.lag",
+    "The number of log entries that the server in the label does not have yet. Only the leader reports it.",
+    "peer",
+)
+REFUSED_MESSAGES = _counter(
+    "caserver.raft.refused",
+    "The number of messages from other servers that this server has refused. The label names the rule that the "
+    "message broke.",
+    "rule",
+)
+LINK_EVENTS = _counter(
+    "caserver.raft.links", "The number of connections between servers that were refused or have failed.", "event"
+)
 
-WORKLOAD_EXPIRY = _gauge("caserver.workload.expiry_seconds", "seconds until the leaf expires; 0 without one", "service")
-WORKLOAD_LIFETIME = _gauge("caserver.workload.lifetime_seconds", "seconds that the leaf lives; 0 without it", "service")
-WORKLOAD_PROBLEM = _gauge("caserver.workload.problem", "1 if the identity is unusable or cannot be renewed", "service")
-WORKLOAD_COMMANDS = _gauge("caserver.workload.commands", "commands that have not succeeded since the files changed")
+WORKLOAD_EXPIRY = _gauge(
+    "caserver.workload.expiry_seconds",
+    "The number of seconds until the leaf of the service expires. It is 0 if the service has no leaf.",
+    "service",
+)
+WORKLOAD_LIFETIME = _gauge(
+    "caserver.workload.lifetime_seconds",
+    "The whole lifetime in seconds of the service's leaf. It is 0 if the service has no leaf.",
+    "service",
+)
+WORKLOAD_PROBLEM = _gauge(
+    "caserver.workload.problem",
+    "The value is 1 if the leaf of the service is unusable, if the last attempt to fetch or write something for the "
+    "service failed, or if the workload agent reports a failure to the servers. The log of the workload agent has the "
+    "cause.",
+    "service",
+)
+WORKLOAD_COMMANDS = _gauge(
+    "caserver.workload.commands",
+    "The number of exec and exec_roots commands that have not succeeded since the files changed. An exec_roots "
+    "command counts only after exec_roots_spread has passed.",
+)
 
-SIGNER_WAITING = _gauge("caserver.signer.waiting", "open requests of pods")
-SIGNER_WAITED = _gauge("caserver.signer.waited_seconds", "seconds since the oldest open request; 0 without one")
-SIGNER_ANSWERS = _counter("caserver.signer.answers", "requests that this signer has issued or denied", "result")
-SIGNER_PROBLEM = _gauge("caserver.signer.problem", "1 if a part fails: watch, roots, leaves or holders", "part")
+SIGNER_WAITING = _gauge(
+    "caserver.signer.waiting", "The number of certificate requests from pods that have no answer yet."
+)
+SIGNER_WAITED = _gauge(
+    "caserver.signer.waited_seconds",
+    "The number of seconds that the oldest unanswered request has waited. It is 0 if no request is waiting.",
+)
+SIGNER_ANSWERS = _counter(
+    "caserver.signer.answers",
+    "The number of requests that this signer has answered. The result is issued or denied.",
+    "result",
+)
+SIGNER_PROBLEM = _gauge(
+    "caserver.signer.problem",
+    "The value is 1 if one task of the signer fails. The label names the task: watch (reading the requests), roots "
+    "(publishing the roots), leaves (getting leaves from the servers), or holders (reporting deleted pods).",
+    "part",
+)
 
 METRICS: tuple[Metric, ...] = tuple(each for each in globals().values() if isinstance(each, Metric))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Literal
 
@@ -78,5 +79,15 @@ class Route(Struct, frozen=True):
 
     @property
     def summary(self) -> str:
-        """First line of the handler's docstring."""
+        """First line of the handler's docstring, for the OpenAPI document and the table in the manual."""
         return (self.handler.__doc__ or "").partition("\n")[0]
+
+    @property
+    def details(self) -> str:
+        """The rest of the handler's docstring, for the OpenAPI document."""
+        return (inspect.getdoc(self.handler) or "").partition("\n\n")[2]
+
+    @property
+    def template(self) -> str:
+        """The path, with the name of its variable in braces."""
+        return f"{self.path}{{{self.variable}}}" if self.variable else self.path

@@ -104,7 +104,7 @@ def new_secret(node: NodeView) -> Secret:
 
 
 async def put_mode(node: NodeView, call: Call) -> Reply:
-    """Turn ACLs on or off on all servers; also works while they are off."""
+    """Turn ACLs on or off on all servers. The request needs its permission even while ACLs are off."""
     _check_place(node, call)
     change = decode(call.text, ModeChange, "Bad request: Mode decoding failed: ")
     request = ChangeACLMode(change.enabled, change.default_policy)
@@ -114,7 +114,10 @@ async def put_mode(node: NodeView, call: Call) -> Reply:
 
 
 async def bootstrap(node: NodeView, call: Call) -> Reply:
-    """Create the first management token, also while ACLs are off. Only this answer shows its secret."""
+    """Create the first management token. The request needs the bootstrap secret, and works while ACLs are off.
+
+    Only this answer shows the secret of the token.
+    """
     _check_place(node, call)
     secret = new_secret(node)
     request = BootstrapACL(accessor_id=new_id(node.entropy.bytes(16)), secret=secret)
@@ -122,7 +125,7 @@ async def bootstrap(node: NodeView, call: Call) -> Reply:
 
 
 async def list_tokens(node: NodeView, call: Call) -> Reply:
-    """Return all valid tokens without secrets; ``?policy=`` and ``?authmethod=`` select some."""
+    """List all valid tokens, without their secrets."""
     acl = await read_acls(node, call)
     flags, now = call.options.flags, node.gate.now()
     wanted = flags.get("policy", "").lower()
@@ -138,7 +141,7 @@ async def list_tokens(node: NodeView, call: Call) -> Reply:
 
 
 async def create_token(node: NodeView, call: Call) -> Reply:
-    """Create a token. Only this answer shows its secret."""
+    """Create a token. The secret of the token is shown only in this answer."""
     fields = decode_token(call.text)
     secret = fields.secret or new_secret(node)
     request = CreateToken(fields.accessor_id or new_id(node.entropy.bytes(16)), secret, fields)
@@ -146,7 +149,7 @@ async def create_token(node: NodeView, call: Call) -> Reply:
 
 
 async def get_own_token(node: NodeView, call: Call) -> Reply:
-    """Return the caller's token."""
+    """Describe the token that the request was sent with."""
     state = await fresh_state(node, call)
     token = None if call.options.token is None else node.gate.token(call.caller(node))
     if token is None:
@@ -165,7 +168,7 @@ async def get_token(node: NodeView, call: Call) -> Reply:
 
 
 async def put_token(node: NodeView, call: Call) -> Reply:
-    """Change a token, or copy it (``.../clone``)."""
+    """Change a token. With ``/clone`` at the end of the path, copy the token instead."""
     if call.tail.endswith(_CLONE):
         return await _clone_token(node, call)
     fields = decode_token(call.text)
@@ -240,7 +243,7 @@ async def put_policy(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_policy(node: NodeView, call: Call) -> Reply:
-    """Delete a policy; tokens lose it."""
+    """Delete a policy. Tokens that had the policy lose its permissions."""
     policy_id = id_of(call.tail, "policy ID")
     return await removed(node, call, RemovePolicy(policy_id))
 

@@ -33,7 +33,10 @@ _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 
 async def get_roots(node: NodeView, call: Call) -> Reply:
-    """Return the trust bundle from this server's state; ``Age`` is the time since the last contact with the leader."""
+    """Return the trust bundle from this server's own copy, even while the cluster has no leader.
+
+    The header ``Age`` is the time since the last contact with the leader.
+    """
     check_ca(node, call)
     return _shared_roots(node, call, await newer_roots(node, call))
 
@@ -67,7 +70,11 @@ async def get_metrics(node: NodeView, call: Call) -> Reply:
 
 
 async def get_self(node: NodeView, call: Call) -> Reply:
-    """Return this agent's description of itself."""
+    """Return the settings and the version of this server.
+
+    ``Version`` is the version of Consul's API, and ``Revision`` is the release of caserver. The header
+    ``X-Caserver-Backups`` says whether automatic backups are ``on`` or ``off``.
+    """
     status = await node.raft.status()
     found = servers(status, now=node.clock.now().timestamp())
     settings = debug_config(node.settings(), node.gate.mode, status.contact_max, len(found.servers))
@@ -76,7 +83,10 @@ async def get_self(node: NodeView, call: Call) -> Reply:
 
 
 async def authorize(node: NodeView, call: Call) -> Reply:
-    """Return whether a client may connect to a service. There are no intentions, so the default decides."""
+    """Tell a proxy whether a client may connect to a service, by ``connect.authorize_default``.
+
+    caserver has none of Consul's intentions, so the default decides.
+    """
     call.check_namespace()
     check_enabled(node)
     request = documents.decode(call.text, AuthorizeRequest, documents.UNMARSHAL)
@@ -113,12 +123,16 @@ def _default(node: NodeView) -> tuple[bool, str]:
 
 
 async def reload(node: NodeView, call: Call) -> Reply:
-    """Reload this server's settings and TLS files; return which changes are in force."""
+    """Make this server read its settings and TLS files again. The answer says which changes took effect."""
     return json_reply(node, call, await node.reload())
 
 
 async def get_leaf(node: NodeView, call: Call) -> Reply:
-    """Return the leaf of the service in the path, with its private key."""
+    """Return a leaf and its private key for a service. The server caches this leaf and renews it.
+
+    ``Cache-Control: max-age=0`` replaces a leaf of a former root at once. A shortened chain raises the index, too; leaf
+    and key then stay the same.
+    """
     call.check_namespace()
     check_ca(node, call)
     options = call.options

@@ -282,7 +282,12 @@ def _is_truncated(state: CAState) -> bool:
 
 
 async def get_status(node: NodeView, call: Call) -> Reply:
-    """Return the roots with their live leaves, and the progress of a rotation."""
+    """Return the roots, the number of unexpired leaves of each root, and the progress of a rotation.
+
+    ``HoldersBehind`` counts the holders that are behind, and ``Behind`` names the first of them. A service with
+    ``HoldersUnknown`` does not count as moved. All services have moved only if ``Moved`` equals ``Services`` and
+    ``Unknown`` is empty.
+    """
     check_ca(node, call)
     await fresh_state(node, call)
     if call.options.index:
@@ -331,7 +336,7 @@ def _status(node: NodeView, view: _View) -> CAStatus:
 
 
 async def get_leaves(node: NodeView, call: Call) -> Reply:
-    """Return the services with live leaves by name, some at a time."""
+    """List the services that have unexpired leaves, sorted by name."""
     check_ca(node, call)
     flags = call.options.flags
     search, root_id = flags.get("search", ""), flags.get("root", "")

@@ -115,7 +115,37 @@ def roots_body(node: NodeView, state: CAState, *, pretty: bool) -> Body:
 
 
 async def get_roots(node: NodeView, call: Call) -> Reply:
-    """Return the trust bundle, as JSON or with ``?pem=true`` as one PEM file."""
+    """Return the trust bundle, which lists the root CA certificates. With ``?pem=true``, return one PEM file.
+
+    The answer has these headers for clients that send CSRs:
+
+    * ``X-Caserver-Datacenter``: the datacenter in their SPIFFE IDs.
+    * ``X-Caserver-Reissue-Window``: the seconds over which clients should spread their new leaves after a rotation.
+    * ``X-Caserver-Leaf-Domains``, ``X-Caserver-Leaf-Subject``: the domains of ``LeafDNSNames`` and ``LeafCommonName``.
+      Renew when they change.
+    * ``X-Caserver-Grants`` changes with any grant, without ending a blocking query. Then read
+      ``/v1/connect/ca/grants``, and renew each leaf that came with another ``Revision``. It is absent before the first
+      grant.
+    * ``X-Caserver-Bundles`` changes with any partner or JWT key, and ends a blocking query. Then read
+      ``/v1/connect/ca/bundles``.
+    * ``X-Caserver-Reports`` is present while the servers take reports. Report again if it differs from the answer to
+      your last report.
+    * ``X-Caserver-Level``: the cluster level. ``X-Caserver-Restored``: the index of the latest restore, or 0.
+    * ``X-Caserver-Origin`` identifies the CA through rotations and restores. It is ``dev`` with ``-dev``.
+    * ``X-Caserver-Https-Ca``: the SHA-256 of each CA in ``/v1/status/https-ca``, if the server has HTTPS.
+    * ``X-Caserver-Withdrawn``: the first 8 hex digits of the SHA-256 of each withdrawn root. Of more than 256 roots, it
+      has the latest distrusted roots and the latest other roots.
+    * ``X-Caserver-Returned``: ``DIGITS=COUNT`` for each root that has returned from a withdrawal.
+    * ``X-Caserver-Digest`` changes with the roots, and with each header above except the reissue window.
+    * With ``?servers``, ``X-Caserver-Servers`` has the HTTPS address of each server, and ``X-Caserver-Servers-Index``
+      the index of this list.
+
+    Signs of life let a client wait for 30 minutes and still notice a hanging server. Add ``longest=30m`` and ``digest``
+    to a blocking query, and send ``Connection: caserver-signs``. At least once in each ``wait``, the server then sends
+    ``100 Continue`` with a ``Date``. A sign means that the leader has confirmed the server, and that the digest is
+    unchanged. The wait lasts up to 1 s longer. There are no signs with ``stale``, with ``consistent``, or with a
+    ``wait`` below 5 s.
+    """
     check_ca(node, call)
     call.options.flag("pem")
     call.options.seconds("longest")
@@ -227,7 +257,7 @@ def _short_name(pem: str) -> str:
 
 
 async def get_configuration(node: NodeView, call: Call) -> Reply:
-    """Return the configuration in force; secrets read ``<redacted>``."""
+    """Return the configuration of the CA. Secrets are shown as ``<redacted>``."""
     check_ca(node, call)
     state = await fresh_state(node, call)
     if state.configuration is None:  # it exists before the first root does
@@ -238,33 +268,40 @@ async def get_configuration(node: NodeView, call: Call) -> Reply:
 
 
 async def put_configuration(node: NodeView, call: Call) -> Reply:
-    """Replace the configuration, and answer with what that did.
+    """Replace the whole configuration of the CA. The answer says what has changed, such as a rotated root.
 
-    ``?cas=`` is the ModifyIndex that it must still have; ``?force=true`` rotates even if the handshake proof failed.
+    With ``?cas=``, the answer is 409 unless the configuration still has this ModifyIndex.
+    ``?force=true`` rotates even if the handshake proof failed.
     With ``?plan``, only answer what it would do.
     """
     return await _planned(node, call, _configuration_change(call))
 
 
 async def patch_configuration(node: NodeView, call: Call) -> Reply:
-    """Change single settings of the configuration; otherwise like PUT."""
+    """Change single settings of the CA. The other settings keep their values."""
     return await _planned(node, call, replace(_configuration_change(call), patch=True))
 
 
 async def plan_configuration(node: NodeView, call: Call) -> Reply:
-    """Answer what the body would do as PUT of the configuration, or with ``?patch`` as PATCH. Nothing changes."""
+    """Say what a new configuration of the CA would do, without changing anything.
+
+    The body is read as for PUT of the configuration, or with ``?patch`` as for PATCH.
+    """
     request = _configuration_change(call)
     return await _planned(node, call, replace(request, patch=call.options.flag("patch"), dry_run=True))
 
 
 async def rotate_root(node: NodeView, call: Call) -> Reply:
-    """Replace the root by a new one with the same settings; with ``?plan``, only answer what that would do."""
+    """Rotate the root: replace the active root by a new root with the same settings."""
     options, without = _options(call, "without-cross-signing"), call.options.flag("without-cross-signing")
     return await _planned(node, call, RotateRoot(without_cross_signing=without, **options))
 
 
 async def make_csr(node: NodeView, call: Call) -> Reply:
-    """Return the CSR for an intermediate below an external root; it stays the same until it is used or discarded."""
+    """Return a CSR for an intermediate that your company's CA will sign.
+
+    The CSR stays the same until it is used or discarded.
+    """
     check_ca(node, call)
     call.options.only("discard", "subject")
     request = MakeCSR(discard=call.options.flag("discard"), subject=call.options.flags.get("subject", UNSET))
@@ -277,7 +314,10 @@ async def make_csr(node: NodeView, call: Call) -> Reply:
 
 
 async def install_chain(node: NodeView, call: Call) -> Reply:
-    """Sign leaves with the intermediate in the body, which also has every CA above it and the root, as PEM or PKCS#7."""
+    """Install the intermediate that your company's CA has signed. It signs all leaves from then on.
+
+    The body has the intermediate, every CA above it and the root, as PEM or PKCS#7.
+    """
     options = _options(call, "without-cross-signing", "allow-withdrawn-root")
     if call.options.flag("allow-withdrawn-root"):  # an older leader could not read the request
         require_level(node.log.state, node.log.leadership, ROOTS_LEVEL, "the return of a withdrawn root")
@@ -291,17 +331,20 @@ async def install_chain(node: NodeView, call: Call) -> Reply:
 
 
 async def renew_intermediate(node: NodeView, call: Call) -> Reply:
-    """Replace the intermediate below the same root; with ``?plan``, only answer what that would do."""
+    """Replace the intermediate in Vault by a new intermediate under the same root."""
     return await _planned(node, call, RenewIntermediate(**_options(call)))
 
 
 async def undo_rotation(node: NodeView, call: Call) -> Reply:
-    """Activate the former root again; with ``?plan``, only answer what that would do."""
+    """Undo the last rotation, so that the previous root is active again."""
     return await _planned(node, call, UndoRotation(**_options(call)))
 
 
 async def distrust_root(node: NodeView, call: Call) -> Reply:
-    """Erase the compromised key of the root in ``?root=``, and replace it if it is active, as it is without ``?root=``."""
+    """Erase the key of a root because it was stolen. If that root is active, a new root replaces it.
+
+    Without ``?root=``, the request means the active root.
+    """
     options, root_id = _options(call, "root"), call.options.flags.get("root")
     if root_id == "":  # perhaps an empty variable of a script
         raise InvalidRequest("?root= is empty: give the ID of a root, or leave ?root= out for the active one")
@@ -309,7 +352,11 @@ async def distrust_root(node: NodeView, call: Call) -> Reply:
 
 
 async def withdraw_root(node: NodeView, call: Call) -> Reply:
-    """Remove the root in ``?root=`` from the trust bundle, although leaves may need it; it must not be active."""
+    """Remove an old root from the trust bundle, so that services reject all leaves of that root.
+
+    The root must not be active. Send the request with ``?shorten`` some seconds earlier; its ``Effect`` is ``nothing``
+    if no chain changes. The answer is 429 while partners need more time.
+    """
     call.options.only("plan", "root", "shorten")
     root_id = call.options.flags.get("root", "")
     if not root_id:
@@ -351,7 +398,15 @@ def _cas(call: Call) -> int | None:
 
 
 async def put_sign(node: NodeView, call: Call) -> Reply:
-    """Sign one CSR, or each CSR of a list independently."""
+    """Sign a CSR and return the leaf. The body can also be a list of up to 100 CSRs.
+
+    A list gets a list with the status 200. Each item is a leaf, or has ``Error`` and ``Status``.
+
+    A client that reports adds ``?reporter=``. If a host, or a caller with ``?holder=``, omits it, the earlier reports
+    of that holder no longer count, because an older workload agent has taken over. A new ``Reporter`` of such a holder
+    also replaces a reporter that has been silent since. If the silent reporter may trust a revoked or withdrawn root,
+    the first 8 characters of both must be equal.
+    """
     check_ca(node, call)
     body = documents.decode_sign(call.text)
     caller, holder = call.caller(node), call.holder(node)
@@ -412,7 +467,10 @@ async def signed_together(
 
 
 async def release_leaves(node: NodeView, call: Call) -> Reply:
-    """Note that the caller with the name in ``?holder=`` has ended, so that no plan waits for it. Its leaves stay valid."""
+    """Tell the servers that the holder in ``?holder=`` has ended, so that rotations no longer wait for it.
+
+    The leaves of the holder stay valid.
+    """
     check_ca(node, call)
     call.options.only("holder")
     if not call.options.flags.get("holder"):
@@ -462,7 +520,7 @@ def not_signed(failure: Failure) -> NotSigned:
 
 
 async def get_forecast(node: NodeView, call: Call) -> Reply:
-    """Return everything that expires: what caserver does about it, and what a person must do.
+    """List the certificates and tokens that will expire, and say which of them an operator must replace.
 
     With ``?stale``, a follower leaves out what only the leader knows: the provider's token, and failures of automatic
     actions.
@@ -491,14 +549,14 @@ async def _certificates(node: NodeView, server: str) -> Sequence[Expiry] | None:
 
 
 async def get_cleanups(node: NodeView, call: Call) -> Reply:
-    """Return the pending cleanups at former CA providers, as the leader knows them."""
+    """List the keys and issuers that the leader still has to remove from a former provider."""
     check_ca(node, call)
     answer = await node.leader.execute(call.caller(node), ReadCleanups())
     return json_reply(node, call, Cleanups.from_attributes(answer))
 
 
 async def forget_cleanup(node: NodeView, call: Call) -> Reply:
-    """Abandon the cleanup in ``?id=``; its leftovers stay at the provider."""
+    """Give up the cleanup in ``?id=``. The keys and issuers then stay at the former provider."""
     check_ca(node, call)
     cleanup_id = call.options.flags.get("id", "")
     if not cleanup_id:

@@ -22,12 +22,12 @@ class Denial(Document, frozen=True):
 
 
 async def deny(node: NodeView, call: Call) -> Reply:
-    """Deny a service new leaves, and delete its cached keys on all servers."""
+    """Refuse all new leaves for a service, and delete its cached keys on all servers."""
     return await _change(node, call, denied=True)
 
 
 async def allow(node: NodeView, call: Call) -> Reply:
-    """Allow a denied service new leaves again."""
+    """Let a denied service get new leaves again."""
     return await _change(node, call, denied=False)
 
 

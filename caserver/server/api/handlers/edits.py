@@ -22,7 +22,10 @@ class LatestEdits(Document, frozen=True):
 
 
 async def get_edits(node: NodeView, call: Call) -> Reply:
-    """Return when tokens, policies, hosts, logins, grants, denials, partners, roots and settings were last edited."""
+    """Return when each token, policy, host, partner, root and setting was last changed.
+
+    The answer also covers logins, grants and denials.
+    """
     call.check_datacenter(node)
     if not (edits := (await fresh_state(node, call)).edits):
         return json_reply(node, call, LatestEdits(None, {}))

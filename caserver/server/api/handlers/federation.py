@@ -38,7 +38,10 @@ _AROUND_KEYS = re.compile(rb'("(?:Roots|AddedAt)":)')
 
 
 async def list_partners(node: NodeView, call: Call) -> Reply:
-    """Return the partners with the results of their latest fetches, and the partner string of this cluster."""
+    """List the partners, and say whether the latest fetch of each partner's roots worked.
+
+    The answer also has the partner string of this cluster.
+    """
     check_ca(node, call)
     state, fetched = await initialized(node, call), dict[str, Fetched]()
     if state.federation and not call.options.stale:
@@ -59,7 +62,7 @@ def _own_string(node: NodeView, state: CAState) -> str:
 
 
 async def add_partner(node: NodeView, call: Call) -> Reply:
-    """Fetch the bundle of another trust domain, and give it to some services from now on."""
+    """Add a partner: fetch the roots of another trust domain, and give them to the services that you name."""
     call.options.only()
     return await _changed(node, call, _federate(decode(call.text, PartnerRequest, UNMARSHAL)))
 
@@ -86,13 +89,13 @@ def _federate(given: PartnerRequest) -> Federate:
 
 
 async def put_partner(node: NodeView, call: Call) -> Reply:
-    """Name the services that get the bundle of a partner."""
+    """Replace the list of services that get the roots of a partner."""
     call.options.only()
     return await _changed(node, call, ChangePartner(call.tail, decode(call.text, PartnerChange, UNMARSHAL).services))
 
 
 async def delete_partner(node: NodeView, call: Call) -> Reply:
-    """Remove a partner. Services refuse its identities as soon as they have loaded the change."""
+    """Remove a partner. Services reject the partner's leaves as soon as they have loaded the change."""
     call.options.only()
     return await _changed(node, call, ChangePartner(call.tail, None))
 
@@ -114,9 +117,10 @@ def _latest_withdrawals(remote: Remote) -> dict[str, int]:
 
 
 async def read_bundles(node: NodeView, call: Call) -> Reply:
-    """Return the keys of JWT-SVIDs, and the bundles of the partners of some services.
+    """Return the public keys for JWT-SVIDs, and the roots of the partners of the services that you name.
 
-    A caller without permission learns only of trust domains that it names. So a host without a token still drops a withdrawn root.
+    ``Services`` needs ``service:write``. A caller without that permission learns only of the trust domains that it
+    names in ``Known``. So a host without a token still drops a withdrawn root.
     """
     check_ca(node, call)
     given = decode(call.text, BundlesRequest, UNMARSHAL)
@@ -150,7 +154,10 @@ async def read_bundles(node: NodeView, call: Call) -> Reply:
 
 
 async def get_offer(node: NodeView, call: Call) -> Reply:
-    """Return the bundle for another caserver, signed by the CAs of HTTPS together with its nonce."""
+    """Return this cluster's roots to a partner that also runs caserver, signed by the CA of HTTPS.
+
+    The signatures also cover ``?nonce=``.
+    """
     check_ca(node, call)
     # Anybody on the way can add ?stale, and a server that is cut off must not sign old roots.
     call = replace(call, options=replace(call.options, stale=False))

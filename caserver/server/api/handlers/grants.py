@@ -28,7 +28,7 @@ from caserver.server.state.views.leaf_contents import grant_for
 
 
 async def list_services(node: NodeView, call: Call) -> Reply:
-    """Return the services that have names or a lifetime of their own."""
+    """List the services that have their own DNS names, IP addresses or leaf lifetime."""
     check_ca(node, call)
     state = await fresh_state(node, call)
     services = tuple(ServiceGrant.of(*each) for each in sorted(grants_of(state).services.items()))
@@ -36,7 +36,10 @@ async def list_services(node: NodeView, call: Call) -> Reply:
 
 
 async def put_service(node: NodeView, call: Call) -> Reply:
-    """Grant names or a shorter lifetime to all holders of a service; absent members stay."""
+    """Give DNS names, IP addresses or a shorter lifetime to the leaves of a service.
+
+    A member that the body omits keeps its value.
+    """
     call.options.only("plan")
     given = decode(call.text, GrantChange, UNMARSHAL)
     ttl = None if given.ttl is None else read_ttl(given.ttl)
@@ -44,13 +47,13 @@ async def put_service(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_service(node: NodeView, call: Call) -> Reply:
-    """Take the granted names and lifetime from a service. It still gets leaves."""
+    """Remove the DNS names, IP addresses and lifetime that a service was given. It still gets leaves."""
     call.options.only("plan")
     return await _changed(node, call, ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan")))
 
 
 async def renew(node: NodeView, call: Call) -> Reply:
-    """Make agents and caches take new keys for the service in ``?service=``. Its former leaves stay valid."""
+    """Make all holders of a service fetch a new leaf with a new key. The old leaves stay valid."""
     call.options.only("plan", "service")
     return await _changed(node, call, RenewLeaves(call.options.flags.get("service", ""), call.options.flag("plan")))
 
@@ -67,7 +70,10 @@ async def _changed(node: NodeView, call: Call, request: ChangeGrant | RenewLeave
 
 
 async def read_grants(node: NodeView, call: Call) -> Reply:
-    """Return what the caller's CSRs for some services would get; without services for which it lacks the permission."""
+    """Return the names and the lifetime that the caller's next leaves will have.
+
+    The body names up to 100 services. The answer omits the services for which the caller lacks the permission.
+    """
     check_ca(node, call)
     services = decode(call.text, GrantsRequest, UNMARSHAL).services
     for each in services:

@@ -83,7 +83,16 @@ class Holders(Document, frozen=True):
 
 
 async def get_holders(node: NodeView, call: Call) -> Reply:
-    """Return how many holders have confirmed the present roots, and those that have not, each with the reason."""
+    """Count the holders that use the current roots, and list the other holders with the reason.
+
+    Callers with the same name are one holder, which is as far as its slowest process that reports. The names are:
+
+    * ``host NAME`` for a host that joined, or ``host DESCRIPTION (ID)``. With a copied key, ``at ADDRESS`` follows.
+    * ``login METHOD/SUBJECT at ADDRESS`` for a token from a login, and ``token ACCESSOR at ADDRESS`` for another token.
+    * ``address ADDRESS`` for a caller without a token.
+    * ``on NAME`` in place of ``at ADDRESS`` for a caller with ``?holder=NAME``.
+    * ``pod NAMESPACE/NAME of WORKLOAD`` for a pod of a signer.
+    """
     check_ca(node, call)
     await fresh_state(node, call)
     found = await node.surveyor.current(exact=True)

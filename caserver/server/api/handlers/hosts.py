@@ -34,7 +34,7 @@ _AT_ONCE = 2000  # hosts; a few milliseconds of work
 
 
 async def create_join_token(node: NodeView, call: Call) -> Reply:
-    """Create a token with which one host can join, or several. Only this answer shows it."""
+    """Create a join token, with which one or more hosts can join. The token is shown only in this answer."""
     heading = "Bad request: join token decoding failed: "
     given = decode(call.text, JoinTokenRequest, heading)
     host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
@@ -88,7 +88,10 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
 
 
 async def get_hosts_status(node: NodeView, call: Call) -> Reply:
-    """Return how many hosts fail, are silent or share their key, and the first hosts."""
+    """Count the hosts that fail, are silent, or share their host key with another machine.
+
+    The answer also lists the first 15 hosts.
+    """
     acl = await read_acls(node, call)
     survey = await node.surveyor.current()
     failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
@@ -126,7 +129,7 @@ def _words(host: Host) -> str:
 
 
 async def put_host(node: NodeView, call: Call) -> Reply:
-    """Change the services, names or description of a host or join token. Its tokens follow at once."""
+    """Change the services, names or description of a host or join token. The change takes effect at once."""
     given = decode(call.text, HostChange, "Bad request: host decoding failed: ")
     request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description, given.names)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)

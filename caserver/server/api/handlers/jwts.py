@@ -26,7 +26,7 @@ _SECONDS_MAX = 10**9  # of a duration; the leader has the real limits
 
 
 async def sign(node: NodeView, call: Call) -> Reply:
-    """Return a JWT-SVID of a service."""
+    """Return a JWT-SVID for a service. The status is 409 while JWT-SVIDs are turned off."""
     check_ca(node, call)
     given, caller = decode(call.text, JWTRequest, UNMARSHAL), call.caller(node)
     if not given.service:
@@ -62,7 +62,7 @@ async def disable(node: NodeView, call: Call) -> Reply:
 
 
 async def rotate(node: NodeView, call: Call) -> Reply:
-    """Let the next key sign JWT-SVIDs now. Tokens of the former one stay valid."""
+    """Rotate the key that signs JWT-SVIDs. Tokens that the old key has signed stay valid."""
     call.options.only("force")
     return await _changed(node, call, RotateJWTKey(call.options.flag("force")))
 
@@ -115,7 +115,7 @@ def _seconds(text: str | None, key: str) -> int | None:
 
 
 async def get_discovery(node: NodeView, call: Call) -> Reply:
-    """Return the document of OIDC discovery, if the issuer has a URL."""
+    """Return the OIDC discovery document for JWT-SVIDs. It exists only if the issuer has a URL."""
     check_ca(node, call)
     issuer = (await fresh_state(node, call)).jwt
     if not issuer or issuer.settings is None or not issuer.settings.url:
@@ -126,7 +126,7 @@ async def get_discovery(node: NodeView, call: Call) -> Reply:
 
 
 async def get_keys(node: NodeView, call: Call) -> Reply:
-    """Return the keys of JWT-SVIDs as a JWK set for OIDC; it is empty while they are off."""
+    """Return the public keys for JWT-SVIDs as a JWK set. The set is empty while JWT-SVIDs are turned off."""
     check_ca(node, call)
     issuer = (await fresh_state(node, call)).jwt or JWTIssuer()
     keys = ({**each, "alg": "RS256" if each["kty"] == "RSA" else "ES256"} for each in key_set(issuer.published, "sig"))

@@ -38,7 +38,10 @@ _DECODING = "Bad request: Failed to decode request body: "
 
 
 async def log_in(node: NodeView, call: Call) -> Reply:
-    """Create a token for the holder of a JWT. Only this answer shows its secret."""
+    """Exchange a JWT, such as the token of a Kubernetes service account, for an ACL token.
+
+    Only this answer shows the secret of the token.
+    """
     given = decode(call.text, LoginRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     request = LogIn(given.auth_method, Secret(given.bearer_token), dict(given.meta), accessor_id, secret)
@@ -46,12 +49,17 @@ async def log_in(node: NodeView, call: Call) -> Reply:
 
 
 async def log_out(node: NodeView, call: Call) -> Reply:
-    """Delete the caller's token, which came from a login."""
+    """Delete the token that the request was sent with. The token must come from a login."""
     return await removed(node, call, LogOut())
 
 
 async def join(node: NodeView, call: Call) -> Reply:
-    """Create a token for a host that proves that it has its key. Only this answer shows its secret."""
+    """Return a token to a host that proves that it has its host key. Workload agents call this endpoint.
+
+    Only this answer shows the secret of the token. ``X-Caserver-Host`` has the ID of the host. If the join token was
+    for several hosts, that header has the ID of the join token, and ``X-Caserver-Member`` has the ID of the host. If a
+    proof is refused for its time, the text ends with ``next proof: iat=SECONDS``.
+    """
     given = decode(call.text, JoinRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     join_token = Secret(given.join_token) if given.join_token else None
@@ -90,7 +98,7 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:
-    """Delete an auth method with its binding rules and all tokens that it gave."""
+    """Delete an auth method, its binding rules, and all tokens from logins with this method."""
     return await removed(node, call, RemoveAuthMethod(id_of(call.tail, "auth method name", fold=False)))
 
 
@@ -98,7 +106,7 @@ async def delete_auth_method(node: NodeView, call: Call) -> Reply:
 
 
 async def list_binding_rules(node: NodeView, call: Call) -> Reply:
-    """Return all binding rules; ``?authmethod=`` selects those of one auth method."""
+    """List the binding rules, which decide what permissions a login gets."""
     acl = await read_acls(node, call)
     method = call.options.flags.get("authmethod", "")
     rules = acl.rules_of(method) if method else [each for _, each in sorted(acl.binding_rules.items())]
@@ -132,7 +140,7 @@ async def put_binding_rule(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_binding_rule(node: NodeView, call: Call) -> Reply:
-    """Delete a binding rule; tokens that it gave stay."""
+    """Delete a binding rule. Tokens from earlier logins stay valid."""
     return await removed(node, call, RemoveBindingRule(_rule_id(call)))
 
 

@@ -15,7 +15,7 @@ from caserver.server.state.views.levels import running_releases
 
 
 async def get_members(node: NodeView, call: Call) -> Reply:
-    """Return the servers as members, alive or failed. With ``?wan`` their names end with the datacenter."""
+    """List the servers, and say which of them this server can reach."""
     wan = call.options.flags.get("wan", "") != ""
     found = await _readable(node, call)
     releases, level = running_releases(node.log.leadership), node.log.state.level
@@ -24,7 +24,10 @@ async def get_members(node: NodeView, call: Call) -> Reply:
 
 
 async def get_nodes(node: NodeView, call: Call) -> Reply:
-    """Return the servers as nodes of the catalog; a blocking query waits until a server comes or goes."""
+    """List the servers in the format of Consul's catalog.
+
+    A blocking query waits until a server is added or removed.
+    """
     call.check_datacenter(node)
     _refuse_filter(call)
     found, index, headers = await _watched(node, call)
@@ -34,7 +37,10 @@ async def get_nodes(node: NodeView, call: Call) -> Reply:
 
 
 async def get_checks(node: NodeView, call: Call) -> Reply:
-    """Return the check of one server, or an empty list for an unknown one; blocking as for nodes."""
+    """Return the health of one server in the format of Consul's health checks.
+
+    The list is empty for an unknown server. A blocking query waits as for the catalog.
+    """
     call.check_namespace()
     call.check_datacenter(node)
     _refuse_filter(call)

@@ -55,24 +55,27 @@ _HOST = re.compile(r"[^%]+|.*:.*%[\w.-]{1,15}", re.ASCII)  # only an IPv6 addres
 
 
 async def get_leader(node: NodeView, call: Call) -> Reply:
-    """Return the leader's Raft address, or an empty text if this server knows no leader."""
+    """Return the address of the leader, or an empty string if this server knows no leader."""
     call.check_datacenter(node)
     return json_reply(node, call, node.cluster.raft_address(node.log.leadership.leader))
 
 
 async def get_peers(node: NodeView, call: Call) -> Reply:
-    """Return the Raft addresses of the listed servers, as far as this one knows them."""
+    """Return the addresses of all servers of the cluster, as far as this server knows them."""
     call.check_datacenter(node)
     return json_reply(node, call, list(filter(None, map(node.cluster.raft_address, node.log.leadership.servers))))
 
 
 async def get_live(node: NodeView, call: Call) -> Reply:
-    """Answer that the process runs."""
+    """Answer with the status 200 as long as the server process runs. Use it as a liveness probe."""
     return json_reply(node, call, Live())
 
 
 async def get_ready(node: NodeView, call: Call) -> Reply:
-    """Return whether this server can serve, and why it is degraded; 503 if it cannot."""
+    """Answer with 200 if this server can serve requests, otherwise with 503. The body lists all problems.
+
+    The header ``X-Caserver-Login`` is ``required`` if ``operator:read`` needs a token, and otherwise ``optional``.
+    """
     found = node.ready()
     status = HTTPStatus.OK if found.ready else HTTPStatus.SERVICE_UNAVAILABLE
     # For the page: a refused request would stand in the audit trail.
@@ -81,13 +84,16 @@ async def get_ready(node: NodeView, call: Call) -> Reply:
 
 
 async def get_https_ca(node: NodeView, call: Call) -> Reply:
-    """Return the CAs of the HTTPS certificates that servers issue for themselves, each with its signature of the list."""
+    """Return the CAs that sign the HTTPS certificates of servers with ``tls.auto``.
+
+    Each CA signs the list, together with ``?nonce=``.
+    """
     call.check_datacenter(node)
     return json_reply(node, call, node.https_ca.listed(call.options.flags.get("nonce", "")))
 
 
 async def get_raft_configuration(node: NodeView, call: Call) -> Reply:
-    """Return all servers with address, leader and vote."""
+    """List the servers with their addresses, and say which server is the leader and which servers vote."""
     call.check_datacenter(node)
     return json_reply(node, call, RaftConfiguration.of(await _servers(node, call), node.cluster))
 
@@ -100,7 +106,10 @@ async def _servers(node: NodeView, call: Call) -> ServersRead:
 
 
 async def transfer_leader(node: NodeView, call: Call) -> Reply:
-    """Transfer leadership to the server in ``?id=``, by default to the most up-to-date one; wait until it leads."""
+    """Make another server the leader: the server in ``?id=``, or the most up-to-date server.
+
+    The answer comes when that server leads.
+    """
     call.check_datacenter(node)
     if node.log.leadership.leader is None:
         await fresh_state(node, call)  # waits for an election
@@ -113,7 +122,10 @@ async def transfer_leader(node: NodeView, call: Call) -> Reply:
 
 
 async def add_peer(node: NodeView, call: Call) -> Reply:
-    """Add a running server to the list; 202 with its progress until it has caught up."""
+    """Add a running server to the cluster. Repeat the request while the status is 202.
+
+    The status 202 has the ``Progress`` of the server that is catching up. The status 409 has the reason of a refusal.
+    """
     call.check_datacenter(node)
     name, given = (call.options.flags.get(each, "") for each in ("id", "address"))
     if remedy := name_fault(name):
@@ -129,7 +141,7 @@ async def add_peer(node: NodeView, call: Call) -> Reply:
 
 
 async def remove_peer(node: NodeView, call: Call) -> Reply:
-    """Remove a server from the list; its process then ends."""
+    """Remove a server from the cluster. The process of that server then ends."""
     call.check_datacenter(node)
     name, given = (call.options.flags.get(each, "")[:_GIVEN_MAX] for each in ("id", "address"))
     if bool(name) == bool(given):
@@ -223,7 +235,7 @@ async def get_autopilot_configuration(node: NodeView, call: Call) -> Reply:
 
 
 async def get_audit(node: NodeView, call: Call) -> Reply:
-    """Return recent changes and refusals on the leader."""
+    """Return the latest changes and refused requests that the leader has recorded."""
     call.check_datacenter(node)
     found = await node.leader.execute(call.caller(node), ReadAudit(call.options.number("limit", AUDIT_ENTRIES)))
     acl = node.log.state.acl
@@ -231,7 +243,10 @@ async def get_audit(node: NodeView, call: Call) -> Reply:
 
 
 async def get_keyring(node: NodeView, call: Call) -> Reply:
-    """Return which keys of the cluster secret each server has, which can be removed, and the next step of a change."""
+    """Show the progress of a change of the cluster secret, and which secrets each server has.
+
+    The answer also says which keys can be removed, and names the next step.
+    """
     call.check_datacenter(node)
     state = await fresh_state(node, call)
     status, history = keyring_status(state, node.log.leadership), node.key_history()

@@ -29,7 +29,10 @@ from caserver.server.state.views.pods import PODS_LEVEL, Pod, PodReceipt, refres
 
 
 async def sign(node: NodeView, call: Call) -> Reply:
-    """Sign the key of each pod independently. Each pod is a holder from then on."""
+    """Sign the keys of up to 100 pods. The signer for Kubernetes uses this endpoint.
+
+    Each key is signed independently, and each pod is a holder from then on.
+    """
     _check(node, call)
     body = decode(call.text, PodsRequest, UNMARSHAL)
     refresh_after, request = read_ttl(body.refresh_after, "RefreshAfter"), SignForPods(tuple(map(_key, body.pods)))
@@ -56,7 +59,10 @@ async def sign(node: NodeView, call: Call) -> Reply:
 
 
 async def list_held(node: NodeView, call: Call) -> Reply:
-    """Return the pods of ``?cluster=`` that count as holders, for the services of the caller."""
+    """List the pods that hold leaves of the caller's services. The signer for Kubernetes uses this endpoint.
+
+    All three endpoints for pods refuse hosts that have joined.
+    """
     await node.gate.require(call.caller(node), SERVICE_WRITE.of(""), operation="ReadPods")  # a read checks that itself
     _check(node, call)
     cluster = call.options.flags.get("cluster", "")[:CLUSTER_MAX]
@@ -72,7 +78,10 @@ async def list_held(node: NodeView, call: Call) -> Reply:
 
 
 async def report(node: NodeView, call: Call) -> Reply:
-    """Note which pods are gone, and which leaves have reached their pods. Only those of the caller's services count."""
+    """Tell the servers which pods were deleted, and which pods have received their leaves.
+
+    A report may have up to 1,000 pods. Only pods of the caller's services count.
+    """
     _check(node, call)
     body, receipts = decode(call.text, PodsReport, UNMARSHAL), node.receipts
     await receipts.gather()

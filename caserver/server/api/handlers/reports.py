@@ -26,7 +26,11 @@ _DECODER = msgspec.json.Decoder(Report)
 
 
 async def put_report(node: NodeView, call: Call) -> Reply:
-    """Note which roots and leaves the services of the caller use. Services that it may not have are ignored."""
+    """Tell the servers which roots and leaves your services use now, so that rotations can wait for them.
+
+    A report counts only for the services that its token allows. It may have up to 100 services, and a caller may report
+    200 services each second.
+    """
     check_ca(node, call)
     if not (header := report_header(node, node.log.state)):
         raise Conflict("the servers take no reports yet; see: caserver operator upgrade status")

@@ -76,7 +76,12 @@ class RevocationStatus(Document, frozen=True):
 
 
 async def revoke(node: NodeView, call: Call) -> Reply:
-    """Begin a revocation, or continue the latest one, up to ``?step=``. A step waits until holders have followed the last."""
+    """Begin or continue a revocation, which replaces the root so that stolen leaves stop working.
+
+    Begin with ``?host=``, ``?accessor-id=``, ``?service=`` or ``?all``. Without them, the request continues the latest
+    revocation up to ``?step=``. A step waits until holders have followed the step before it. ``?delivered=`` for the
+    last bundle needs a request without ``?step=``. The revocation is finished when ``RootIDs`` is empty.
+    """
     check_ca(node, call)
     options = call.options
     options.only(*_KINDS, "all", "step", "force", "leave-root", "delivered", "plan")

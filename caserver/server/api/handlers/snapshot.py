@@ -28,7 +28,7 @@ class RestoreReport(Document, frozen=True):
 
 
 async def get_snapshot(node: NodeView, call: Call) -> Reply:
-    """Return a snapshot of this server's state, as fresh as the options ask."""
+    """Download a backup (a snapshot) of all data of the cluster."""
     call.check_datacenter(node)
     state = await fresh_state(node, call)
     headers = metadata(node, state.index, stale=call.options.stale)
@@ -42,7 +42,10 @@ async def admit_snapshot(node: NodeView, call: Call) -> None:
 
 
 async def put_snapshot(node: NodeView, call: Call) -> Reply:
-    """Restore the uploaded snapshot on all servers; answer when this server has the restored state."""
+    """Restore the backup in the body on all servers.
+
+    The answer comes when this server has the restored state.
+    """
     if call.options.flags.keys() & {"plan", "dry-run"}:
         raise InvalidQuery("nothing was restored: for a dry run, use PUT /v1/snapshot/plan")
     wants_report = call.options.flag("report")
@@ -53,7 +56,7 @@ async def put_snapshot(node: NodeView, call: Call) -> Reply:
 
 
 async def plan_snapshot(node: NodeView, call: Call) -> Reply:
-    """Return the effects that a restore of the uploaded snapshot would have.
+    """Say what a restore of the backup in the body would do, without changing anything.
 
     It has a path of its own, because an earlier release would ignore an option and restore.
     """

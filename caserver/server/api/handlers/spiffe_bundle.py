@@ -69,7 +69,10 @@ class SpiffeBundle(Document, frozen=True, rename=None):
 
 
 async def get_bundle(node: NodeView, call: Call) -> Reply:
-    """Return the roots and the keys of JWT-SVIDs as a SPIFFE bundle."""
+    """Return the roots and the public keys for JWT-SVIDs in the standard format of a SPIFFE bundle.
+
+    The leader confirms the answer if the cluster has partners or JWT keys.
+    """
     check_ca(node, call)
     if (reply := _reply(node, call, await initialized(node, call))) is None:
         await wait_at_most(node.clock, node.settings().rpc_hold_timeout, node.log.changed(_sequence, None))

@@ -32,14 +32,17 @@ class UpgradeStatus(Document, frozen=True):
 
 
 async def get_upgrade(node: NodeView, call: Call) -> Reply:
-    """Return the cluster level, and the release of each server."""
+    """Return the release of each server, and the cluster level, which is the version of the stored data."""
     call.check_datacenter(node)
     state = await fresh_state(node, call)
     return json_reply(node, call, _status(node, state.level))
 
 
 async def finish_upgrade(node: NodeView, call: Call) -> Reply:
-    """Raise the cluster level, after which no server can go back to the former release."""
+    """Finish an upgrade by raising the cluster level. After that, no server can run the previous release.
+
+    The answer is 409 while a server is absent or not upgraded.
+    """
     call.check_datacenter(node)
     answer = await node.leader.execute(call.caller(node), FinishUpgrade())
     await reached(node, answer.index)

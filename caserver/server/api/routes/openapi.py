@@ -72,8 +72,7 @@ def document(routes: Iterable[Route]) -> Schema:
     """Build the OpenAPI document."""
     paths: dict[str, Schema] = {}
     for route in routes:
-        path = f"{route.path}{{{route.variable}}}" if route.variable else route.path
-        paths.setdefault(path, {})[route.method.lower()] = _operation(route, path)
+        paths.setdefault(route.template, {})[route.method.lower()] = _operation(route)
     shapes = [each for base in Document.__subclasses__() for each in (base, *base.__subclasses__())]
     _, schemas = msgspec.json.schema_components([*shapes, CAList, BundleList, Report, SignedOffer], ref_template=REF)
     return {
@@ -94,14 +93,14 @@ def document(routes: Iterable[Route]) -> Schema:
     }
 
 
-def _operation(route: Route, path: str) -> Schema:
+def _operation(route: Route) -> Schema:
     parameters = [_parameter(each) for each in (*route.parameters, *PARAMETERS)]
     if route.variable:
         parameters.append({"name": route.variable, "in": "path", "required": True, "schema": {**TEXT, "minLength": 1}})
     found: Schema = {
-        "operationId": re.sub(r"[^a-z0-9]+", "_", f"{route.method} {path}".lower()).strip("_"),
+        "operationId": re.sub(r"[^a-z0-9]+", "_", f"{route.method} {route.template}".lower()).strip("_"),
         "summary": route.summary,
-        "description": _permission(route),
+        "description": f"{_permission(route)}\n\n{route.details}".strip(),
         "parameters": parameters,
         "responses": _responses(route),
     }

@@ -67,7 +67,7 @@ def test_prometheus_text() -> None:
     lines = prometheus(readings).splitlines()
 
     assert lines[:3] == [
-        "# HELP consul_mesh_active_root_ca_expiry seconds until the active root expires",
+        "# HELP consul_mesh_active_root_ca_expiry The number of seconds until the active root CA certificate expires.",
         "# TYPE consul_mesh_active_root_ca_expiry gauge",
         "consul_mesh_active_root_ca_expiry 86400",
     ]
