@@ -147,9 +147,9 @@ async def _answers():
 
 
 def _settings():
-    from caserver.server.config.agent_config import KEYS
     from caserver.server.config.consul_keys import IGNORED, JOIN_KEYS
     from caserver.server.config.former_keys import SOURCES
+    from caserver.server.config.known_keys import KEYS
     from caserver.server.providers.vault.settings import AUTH_KINDS
     from caserver.server.state.settings.configuration import known_keys
     from tests.testkit.builders.formats import FORMATS
@@ -165,11 +165,14 @@ def _settings():
 def offered():
     """Return the lines of the present code."""
     from caserver.cli import VERBS
+    from caserver.client.health_codes import CODES
     from caserver.common.settings.sources import CLIENT_VARIABLES
     from caserver.common.telemetry.metrics import METRICS, Reading, former
+    from caserver.common.text.setting import keys_of
+    from caserver.host.signer import settings as signer
+    from caserver.host.workload.known_keys import AGENT_SETTINGS, SERVICE_SETTINGS
     from caserver.server.api.routes import openapi
     from caserver.server.api.routes.table import ROUTES
-    from tests.contract.project.manual_test import names  # its tests keep these tables equal to the code
 
     devcluster = re.findall(r'add_argument\(\s*"([^"]+)"', (ROOT / "scripts/dev/devcluster.py").read_text())
     return {
@@ -179,9 +182,9 @@ def offered():
         *metrics([*METRICS, *(each.metric for each in former(Reading(metric, 0) for metric in METRICS))]),
         *(line for name in MODULES for line in module(name)),
         *_settings(),
-        *(f"setting workload {each}" for each in names("workload", "Configuration")),
-        *(f"setting signer {each}" for each in names("pods", "Configuration")),
-        *(f"degraded {each}" for each in names("health", "Codes")),
+        *(f"setting workload {each}" for each in keys_of((*AGENT_SETTINGS, *SERVICE_SETTINGS))),
+        *(f"setting signer {each}" for each in keys_of(signer.SETTINGS)),
+        *(f"degraded {each}" for each in CODES),
         *(f"variable {each}" for each in CLIENT_VARIABLES),
         *(f"script devcluster {each}" for each in devcluster),
     }

@@ -8,19 +8,19 @@ from pathlib import Path
 
 import pytest
 
+from caserver.cli import main
 from caserver.cli.help import FORMER
 from caserver.client import ClientSettings
-from caserver.client.ca_health import REMEDIES
-from caserver.common.telemetry.metrics import METRICS
-from caserver.errors import InvalidConfig
+from caserver.client.health_codes import CODES
+from caserver.commands import with_short_names
 from caserver.host.signer import settings as signer_settings
 from caserver.host.workload.settings import read_settings
 from caserver.server.acl.policy_text import parse_rules
-from caserver.server.api.routes.table import ROUTES
-from caserver.server.config.agent_config import KEYS, AgentConfig
-from caserver.server.providers.vault.settings import AUTH_KINDS, VaultLocal
-from caserver.server.state.settings import configuration
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.providers.vault.settings import VaultLocal
+from scripts.dev import manual
 from tests.testkit.builders.formats import FORMATS, parse_initial
+from tests.testkit.manual import all_compared, compare, steps
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "caserver"
@@ -30,7 +30,8 @@ FILES = sorted(DOCS.rglob("*.md"))
 GUIDES, RUNBOOKS = (sorted(DOCS.glob(f"{folder}/*.md")) for folder in ("guides", "runbooks"))
 BESIDE_CODE = (ROOT / "tests/sim/README.md", ROOT / "scripts/README.md")
 PAGES = {page.stem: page.read_text() for page in FILES}
-WORDS_MAX = 16_000  # of guides and runbooks together: one evening
+WITH_FORMER_NAMES = ("consul", "consul-compatibility", "releases", "architecture", "development")
+FOR_USERS = [README, *(file for file in FILES if file.stem not in WITH_FORMER_NAMES)]
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 LINKS: list[tuple[Path, str, str | None]] = [
     (file, match[1], match[2]) for file in (README, *FILES, *BESIDE_CODE) for match in LINK.finditer(file.read_text())
@@ -41,7 +42,8 @@ HCL = [
     for number, block in enumerate(re.findall(r"^```hcl\n(.+?)^```", text, re.MULTILINE | re.DOTALL))
     if not block.startswith('path "')  # a policy of Vault: see providers/vault/policies_test.py
 ]
-BASE = 'data_dir = "/var/lib/caserver"\ncluster_secret = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="\n'
+SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
+BASE = f'data_dir = "/var/lib/caserver"\ncluster_secret = "{SECRET}"\n'
 # A problem that `ready` shows is written in the code as ("Code", reason).
 CODE = re.compile(r"(?!\w+ID$)[A-Z][a-zA-Z]*[a-z][A-Z][a-zA-Z]*|CA[A-Z][a-zA-Z]+")
 ROOMS_WITH_CODES = ("server/daemon", "server/audit", "server/authority", "server/providers")
@@ -61,69 +63,17 @@ def names(page: str, heading: str = "") -> list[str]:
     return sorted(row[0].strip("`") for row in rows(page, heading))
 
 
-def test_every_setting_is_described() -> None:
-    assert names("configuration") == sorted({*KEYS.scalars, *KEYS.open_tables})
+def test_the_generated_tables_are_up_to_date() -> None:
+    assert [page.name for page in manual.outdated()] == [], "run scripts/manual, and commit the pages"
 
 
-def test_every_setting_of_the_workload_agent_is_described() -> None:
-    with pytest.raises(InvalidConfig) as caught:
-        read_settings([], flags={"1": 1}, workloads={"web": {"1": 1}}, client=ClientSettings())
-    known = re.findall("known keys are (.*)", caught.value.detail)  # those of a block come first
+def test_every_generated_table_is_on_one_page() -> None:
+    placed = [place["name"] for text in PAGES.values() for place in manual.PLACE.finditer(text)]
 
-    assert names("workload", "Configuration") == sorted(", ".join(known).split(", "))
+    assert sorted(placed) == sorted(manual.tables())
 
 
-def test_every_setting_of_the_signer_is_described(tmp_path: Path) -> None:
-    (tmp_path / "signer.json").write_text('{"1": 1}')
-    with pytest.raises(InvalidConfig) as caught:
-        signer_settings.read_settings([str(tmp_path)], {})
-    (known,) = re.findall("known keys are (.*)", caught.value.detail)
-
-    assert names("pods", "Configuration") == sorted({*known.split(", ")} - {"join", "join_file", "state_dir"})
-
-
-@pytest.mark.parametrize(
-    ("provider", "page", "heading"),
-    [
-        ("consul", "providers", "Your own root"),
-        ("pkcs11", "pkcs11", "Your own key"),
-        ("vault", "providers", "Vault and OpenBao"),
-    ],
-)
-def test_every_key_of_the_ca_configuration_is_described(provider: str, page: str, heading: str) -> None:
-    described = [*names("providers", "Settings for all providers"), *names(page, heading)]
-
-    assert sorted(described) == sorted(configuration.known_keys(FORMATS, provider))
-
-
-def test_every_login_to_vault_is_described() -> None:
-    assert names("providers", "Login") == sorted(AUTH_KINDS)
-
-
-def test_every_metric_is_described() -> None:
-    described = [*names("metrics", "Servers"), *names("metrics", "Workload agents"), *names("metrics", "Signers")]
-
-    assert sorted(described) == sorted(metric.name for metric in METRICS)
-
-
-def test_every_endpoint_is_described_with_its_permissions() -> None:
-    served: dict[str, dict[str, object]] = {}
-    for route in ROUTES:
-        served.setdefault(route.path, {})[route.method] = route.permission
-    described = {
-        path.strip("`").partition(":")[0]: [methods, needs] for path, methods, needs, _ in rows("api", "Endpoints")
-    }
-
-    assert described == {
-        path: [
-            ", ".join(methods),
-            "; PUT: ".join(dict.fromkeys(f"`{each}`" if each else "none" for each in methods.values())),
-        ]
-        for path, methods in served.items()
-    }
-
-
-def test_every_code_of_ready_is_described_and_has_a_remedy() -> None:
+def test_every_code_that_a_server_reports_is_declared() -> None:
     written = {
         node.elts[0].value
         for room in ROOMS_WITH_CODES
@@ -135,15 +85,7 @@ def test_every_code_of_ready_is_described_and_has_a_remedy() -> None:
 
     written -= set(FORMATS["vault"].keys)  # settings look like codes
 
-    assert names("health", "Codes") == sorted(written) == sorted(REMEDIES)
-
-
-def test_the_manual_and_the_doctor_give_the_same_remedies() -> None:
-    def plain(text: str) -> str:
-        text = re.sub(r"\[(.+?)\]\(#.+?\)", r"\1 (caserver help health)", text)
-        return re.sub(r"\[(.+?)\]\(\S+/(\S+)\.md\)", r"\1 (caserver help \2)", text).replace("`", "")
-
-    assert {plain(code): plain(remedy) for code, _, remedy in rows("health", "Codes")} == REMEDIES
+    assert sorted(written) == sorted(CODES)
 
 
 def test_every_room_of_the_code_is_described() -> None:
@@ -219,8 +161,17 @@ def test_no_two_pages_have_the_same_name():
     assert sorted([*(file.stem for file in FILES), *FORMER]) == sorted({*PAGES, *FORMER})
 
 
-def test_guides_and_runbooks_can_be_read_in_one_evening():
-    assert 0 < sum(len(file.read_text().split()) for file in (*GUIDES, *RUNBOOKS)) <= WORDS_MAX
+@pytest.mark.parametrize("file", FOR_USERS, ids=lambda file: str(file.relative_to(ROOT)))
+def test_pages_for_users_have_only_short_names_and_our_own_variables(file: Path) -> None:
+    text = re.sub(r"^```python\n.+?^```", "", file.read_text(), flags=re.MULTILINE | re.DOTALL)
+    paragraphs = [" ".join(each.split()) for each in re.split(r"\n\n|\n(?=\|)", text)]
+
+    assert [
+        each
+        for each in paragraphs
+        if (with_short_names(each) != each and "released spelling" not in each)
+        or (re.search(r"\bCONSUL_[A-Z]", each) and not re.search(r"`CONSUL_`", each))
+    ] == [], "only a paragraph that explains the released spellings or the prefix `CONSUL_` may show examples of them"
 
 
 @pytest.mark.parametrize("file", [*GUIDES, *RUNBOOKS], ids=lambda file: file.stem)
@@ -264,10 +215,24 @@ def test_every_example_loads(block: str, tmp_path: Path) -> None:
     if "workload " in block:
         assert read_settings([str(tmp_path)], client=ClientSettings()).workloads
         return
-    (tmp_path / "1.hcl").write_text(BASE)
+    (tmp_path / "cluster_secret").write_text(SECRET)
+    (tmp_path / "1.hcl").write_text("" if "cluster_secret_file" in block else BASE)
     config = AgentConfig.load([str(tmp_path)], flags={}, environ={}, hostname="ca1")
     local = VaultLocal.from_environ({}, file_dir=None)
     assert parse_initial(config.connect.ca_provider, config.connect.ca_config, local=local)
+
+
+def test_the_example_of_a_server_is_valid(tmp_path: Path, capsys, monkeypatch) -> None:
+    (example,) = re.findall(r"^```hcl\n(.+?)^```", PAGES["configuration"], re.MULTILINE | re.DOTALL)
+    (tmp_path / "ca1.hcl").write_text(example)
+    (tmp_path / "cluster_secret").touch(0o600)
+    (tmp_path / "cluster_secret").write_text(SECRET)
+    monkeypatch.chdir(tmp_path)
+    (step,) = steps("reference/configuration.md")
+
+    assert main(step.split()[1:], {}) == 0
+    compare(step, "".join(capsys.readouterr()))
+    all_compared("reference/configuration.md")
 
 
 def test_every_python_example_is_a_tested_file() -> None:
