@@ -72,7 +72,7 @@ def _kept() -> Kept:
 
 
 class Failover(Client):
-    """Calls the server that has answered last, and after a failure each other one. Not for several threads."""
+    """Calls the server that has answered last, and after a failure each other one. Threads can share it."""
 
     def __init__(
         self, settings: ClientSettings, others: Sequence[str], complete: Callable[[ClientSettings], ClientSettings]
@@ -82,6 +82,7 @@ class Failover(Client):
         self._servers = [settings, *(replace(settings, address=each) for each in others)]
         self._complete = complete
         self._reads = _kept()
+        self._reported: set[str] = set()  # addresses whose failure was printed, and that have not answered since
         for each in self._servers:
             Client(each)
 
@@ -115,12 +116,14 @@ class Failover(Client):
                 self._leave(server, exc, is_last=len(failures) == len(self._servers))
                 _empty(into)
             else:
+                self._reported.discard(server.address)
                 return answer
         raise _in_doubt(unsettled or min(failures, key=lambda each: isinstance(each, ConnectionFailed)), unsettled)
 
     def _leave(self, server: ClientSettings, error: ClientError, *, is_last: bool) -> None:
-        self._servers.append(self._servers.pop(0))
-        if not is_last:
+        self._servers = [*(each for each in self._servers if each is not server), server]
+        if not is_last and server.address not in self._reported:
+            self._reported.add(server.address)
             failed, then = (without_password(each.address) for each in (server, self._servers[0]))
             complain(f"Warning: {failed} failed, trying {then}: {' '.join(str(error).split())}")
 

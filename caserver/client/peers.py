@@ -1,7 +1,8 @@
 """Checks the peers of a TLS context.
 
 OpenSSL has one store for the roots of all trust domains. So a check after the handshake ties each peer to the roots of its
-own domain, and a partner cannot speak for us or for another partner (X509-SVID 5.1, Federation 4.2).
+own domain, and a partner cannot speak for us or for another partner (X509-SVID 5.1, Federation 4.2). A hostile partner that
+copies the name of a CA can still make handshakes fail, but it never gets a peer accepted.
 """
 
 from __future__ import annotations
