@@ -103,13 +103,13 @@ Look at {first.url}/ui/ in a browser, or try these commands, with any server:
   curl -s '{last.url}/v1/status/leader'
   curl -s '{first.url}/v1/operator/raft/configuration?pretty'
 
-  .venv/bin/caserver connect ca get-config -http-addr={first.url}
-  .venv/bin/caserver operator raft list-peers -http-addr={last.url}
+  .venv/bin/caserver status -http-addr={first.url}
+  .venv/bin/caserver cluster -http-addr={last.url}
 
 Rotate the root, and watch the services move:
 
-  .venv/bin/caserver connect ca rotate -http-addr={last.url}
-  .venv/bin/caserver connect ca status -watch -http-addr={first.url}
+  .venv/bin/caserver rotate -http-addr={last.url}
+  .venv/bin/caserver status -watch -http-addr={first.url}
 
 Configuration, data and logs: {directory}
 Process ids: {", ".join(f"{node.name} {node.process.pid}" for node in cluster if node.process is not None)} (kill -9 one and try again)

@@ -39,6 +39,6 @@ Look into the token:
 Take it from the leader {leader.name}, which then hands over, and give it back:
 
   mv {link} {link}.away
-  .venv/bin/caserver connect ca doctor -http-addr={leader.url}    (after some seconds)
+  .venv/bin/caserver doctor -http-addr={leader.url}    (after some seconds)
   mv {link}.away {link}
 """

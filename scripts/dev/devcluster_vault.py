@@ -50,7 +50,7 @@ def rotate(cluster: Cluster, directory: Path, running: openbao.Server, token: st
     config = {"Address": running.address, "Token": token, "RootPKIPath": NEXT_ROOT, "IntermediatePKIPath": INTERMEDIATE}
     file.touch(mode=0o600)
     file.write_text(json.dumps({"Provider": "vault", "Config": config}, indent=2))
-    say(f"caserver connect ca set-config -config-file={file.name}: {ROOT} -> {NEXT_ROOT}, both with {INTERMEDIATE}")
+    say(f"caserver config replace -config-file={file.name}: {ROOT} -> {NEXT_ROOT}, both with {INTERMEDIATE}")
     done = run_cli("connect", "ca", "set-config", f"-http-addr={node.url}", f"-config-file={file}")
     if done.returncode != 0:
         raise AssertionError(f"set-config: {done.stdout}{done.stderr}")

@@ -16,8 +16,11 @@ from tests.testkit.processes.cluster import ROOT
 DOCS = ROOT / "caserver" / "docs"
 _HEADING = re.compile(r"^##+ (.+)$", re.MULTILINE)  # a single # is the prompt of root
 _BLOCK = re.compile(r"^( *)```console\n(.+?)^ *```", re.MULTILINE | re.DOTALL)
-# A command may go on in a here-document, in a loop, or after a backslash.
-_COMMAND = re.compile(r"^(\w*)[$#] (.*<<'END'\n(?s:.*?)\nEND|.*; do\n(?s:.*?)\n *done.*|(?:.*\\\n)*.+)\n", re.MULTILINE)
+# A command may go on in a here-document, in a loop, in quoted JSON, or after a backslash, && or |.
+_COMMAND = re.compile(
+    r"^(\w*)[$#] (.*<<'END'\n(?s:.*?)\nEND|.*; do\n(?s:.*?)\n *done.*|(?:.*(?:\\|&&|\|)\n)*(?:.* '[\[{]\n[^']*'.*|.+))\n",
+    re.MULTILINE,
+)
 _VARYING = {
     "UUID": r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}",
     "TIME": r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z| \+0000 UTC| UTC)?)?|\b\d\d:\d\d:\d\d(?![:\w])",
