@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
+from caserver.client.health_codes import CODES
 from caserver.common.text.fields import go_duration
 from caserver.pki.checks import Check
 
@@ -16,55 +17,7 @@ _READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 
 WARNINGS = {"CallerAtLimit"}  # codes with which the CA serves all other callers as usual
 NAMED_FOR_OPERATORS = {*WARNINGS, "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
-
-# For each code of /v1/status/ready.
-REMEDIES = {
-    "NoLeader": "check that a majority of the servers runs and reaches each other",
-    "NotFounded": "start the servers that the reason names; remove -rejoin in a new cluster",
-    "NotListed": "add it with the command in the reason, or stop it",
-    "NotAVoter": "wait; stop no other server until then",
-    "ServerUnreachable": "start or restart it, or read its log",
-    "IncompatibleRelease": "install the right release on the server that differs; keep its data_dir",
-    "LogStalled": "repair the disk; the other servers go on",
-    "KeyNotHeld": "add the former secret to the list and reload",
-    "RevocationUnfinished": "run the command in the reason, unless it is still running",
-    "RootDistrusted": "run the command with -dry-run to see which services break, then without",
-    "ClockSkew": "set the clock right; a leader signs again after a steady minute",
-    "CANotInitialized": "wait a moment; then look for CATrouble",
-    "CATrouble": "follow the reason: correct ca_config or write a configuration",
-    "CARootExpired": "rotate the root (caserver help rotate)",
-    "CAChainExpired": "have a new intermediate signed, or rotate the root; see caserver connect ca forecast",
-    "CANotYetValid": "check the clocks of the servers; then run the command in the reason",
-    "RotatedInFuture": "check the clocks of the servers; then run the command in the reason",
-    "IntermediateExpiring": "follow the reason; the leader tries again",
-    "RotationFailed": "follow the reason; the leader tries again",
-    "CleanupOwed": "caserver connect ca cleanup list shows it; see cleanups (caserver help health)",
-    "ACLModeDiffers": "correct the file, then caserver reload",
-    "CallerAtLimit": "stop its loop, or delete its host or token; if it needs so many leaves, raise CSRMaxPerSecond",
-    "AuditFailed": "make room, or correct the permissions",
-    "BackupOverdue": "follow the reason: make room, or correct snapshot.dir; the server tries again",
-    "NamesOmitted": "remove these names, or change the CA configuration; see: caserver connect ca service list",
-    "PartnerBundleStale": "repair the way from the leader to the partner, or follow the reason; the last bundle stays",
-    "PartnerBehind": "repair the way from the partner's leader to these servers; its own doctor has the reason",
-    "TokensNearLimit": "delete unused hosts and tokens",
-    "BackupNearLimit": "delete unused hosts and tokens",
-    "HTTPSFilesRejected": "correct the files; the server notices it",
-    "CertificateInvalid": "replace cert_file and key_file; the server notices it",
-    "CertificateExpires": "replace cert_file and key_file; the server notices it",
-    "KeyUnreachable": "follow the reason on that server, which notices the repair; see pkcs11 (caserver help pkcs11)",
-    "ProviderUnavailable": "check the provider; cached leaves are still served",
-    "ProviderUnknown": "look into the log of the leader",
-    "VaultUnavailable": "repair Vault; nothing else is needed",
-    "VaultMisconfigured": "correct the setting or file that the reason names",
-    "VaultRefused": "add the permission that the reason names",
-    "VaultTokenExpiring": "caserver connect ca update Token=@FILE, or use AuthMethod; if a login is refused, follow the reason",
-    "VaultTokenRejected": "caserver connect ca update Token=@FILE; with AuthMethod, follow the reason",
-    "VaultFilesRejected": "correct the files",
-    "VaultRootChanged": "caserver connect ca rotate uses the new default; or undo the change in Vault",
-    "VaultIssuerMissing": "wait; the leader makes another one",
-    "VaultMountChanged": "move the other engine away, or set another path",
-    "VaultIntermediateExpiring": "find out why its renewal fails: see IntermediateExpiring",
-}
+REMEDIES = {name: code.remedy for name, code in CODES.items()}
 
 
 def check_servers(health: Any) -> list[Check]:
@@ -102,7 +55,12 @@ def check_releases(upgrade: Any) -> Check:
 def check_problems(name: str, degraded: Iterable[Any]) -> list[Check]:
     """Check the ``Degraded`` of an answer."""
     found = [
-        Check(name, f"{code}: {reason}", REMEDIES.get(code, _READ_MANUAL), is_warning=code in WARNINGS)
+        Check(
+            name,
+            f"{code}: {reason}",
+            REMEDIES.get(code, _READ_MANUAL),
+            is_warning=code in WARNINGS,
+        )
         for code, reason in ((each["Code"], each["Reason"]) for each in degraded)
     ]
     return found or [Check(name, "healthy")]

@@ -166,7 +166,7 @@ WINS = _counter("consul.raft.state.leader", "The number of elections that this s
 LEADER_CHANGES = _counter("caserver.raft.leader_changes", "How often this server has seen a new leader.")
 COMMIT_TIME = _sample(
     "consul.raft.commitTime",
-    "The milliseconds until a majority of the servers has stored a write. Only the leader reports it.",
+    "The milliseconds until a majority of the servers has stored a write, as measured on the leader.",
 )
 APPLY_TIME = _sample(
     "consul.raft.fsm.apply", "The milliseconds that this server needs to apply one log entry to its data."
