@@ -35,8 +35,13 @@ NAMES = ("ca1", "ca2", "ca3")
 _ABSOLUTE = re.compile(r"""(?<![^\s=@'">])/(?!dev/null)(?=[\w*.\s]|$)""")  # the beginning of an absolute path
 
 
+def commands_of(link: str) -> list[list[str]]:
+    """Return the blocks of a section without their output, for a site that differs from the example of that page."""
+    return [[str(each) for each in block] for block in blocks(link)]
+
+
 class Terminal:
-    """A shell of root, prepared as the top of recovery.md says. Absolute paths lead into the directory of its machine."""
+    """A shell of root. Absolute paths lead into the directory of its machine."""
 
     def __init__(
         self,
@@ -48,7 +53,6 @@ class Terminal:
         self.root, self.home = root, root / "root"
         self._environ = {"PATH": f"{root}/opt/caserver/bin:{os.defpath}", "HOME": str(self.home), **environ}
         self._systemctl, self._tell = systemctl, tell
-        (self._exports,) = blocks("runbooks/recovery.md")
 
     def export(self, **variables: str) -> None:
         """Set variables for all later commands."""
@@ -71,14 +75,15 @@ class Terminal:
             if "systemctl" in command or command.startswith("caserver install"):
                 self._systemctl(command)
             else:
-                compare(template, own := self.run(command, fails=fails, within=within), varying=varying)
+                own = self.run(command, fails=fails, within=within)
+                compare(template, own.replace(str(self.root), ""), varying=varying)
                 printed += own
         return printed
 
     def run(self, command: str, *, fails: bool | None = False, within: float = ENDS_WITHIN) -> str:
         """Run one command without showing it. With ``fails=None``, any exit code is right."""
         done = subprocess.run(
-            ["bash", "-euo", "pipefail", "-c", self.adapt("\n".join([*self._exports, command]))],
+            ["bash", "-euo", "pipefail", "-c", self.adapt(command)],
             cwd=self.home,
             env=self._environ,
             stdin=subprocess.DEVNULL,
@@ -93,7 +98,7 @@ class Terminal:
 
 
 class Installed(Cluster):
-    """Three servers, each on a machine with a terminal."""
+    """Three servers, each on a machine whose terminal has the variables of an admin shell."""
 
     def __init__(self, directory: Path, settings: Mapping[str, Any], tell: Callable[[str], None]) -> None:
         self.secret = "/A" + keygen()[2:]  # one secret in 64 begins like a path
@@ -146,13 +151,18 @@ class Installed(Cluster):
         for name in ("etc/caserver/conf.d", "etc/default", "opt/caserver/bin", "root", "var/lib"):
             (root / name).mkdir(parents=True)
         (root / "opt/caserver/bin/caserver").symlink_to(Path(sys.executable).with_name("caserver"))
-        environ = {"CONSUL_HTTP_ADDR": f"https://{self.https(node)}", "CONSUL_CACERT": str(self.web_ca.file)}
+        environ = {
+            "CONSUL_HTTP_ADDR": f"https://{self.https(node)}",
+            "CONSUL_CACERT": str(self.web_ca.file),
+            "CONSUL_HTTP_TOKEN_FILE": f"{root}/root/management.token",
+        }
         terminal = Terminal(root, environ, lambda command: self._systemctl(node, command), self._tell)
         self.terminals[node.name] = terminal
 
         pair = self.web_ca.issue(node.name)
         config = json.loads(terminal.adapt(node.config_file.read_text()))
         del config["cluster_secret"]
+        config["cluster_secret_file"] = f"{root}/etc/caserver/cluster_secret"
         config |= {"data_dir": f"{root}/var/lib/caserver", "cert_file": str(pair.cert), "key_file": str(pair.key)}
         config["ports"]["https"] = self._https[node.name]
         for name, text in (
