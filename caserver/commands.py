@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from functools import cache
 from typing import NamedTuple
 
+_LISTING = ("list", "status")
+
 
 class Row(NamedTuple):
     """One command."""
@@ -18,6 +20,7 @@ class Row(NamedTuple):
     name: str
     released: str  # equal to the name if the command was never renamed; empty if no release had it
     module: str  # below ``caserver.cli``; its ``COMMANDS`` has a command with this name
+    is_listing: bool = False  # the name is a noun that lists or shows, so it also takes `list` or `show`
 
 
 def _kept(module: str, *names: str) -> list[Row]:
@@ -27,7 +30,7 @@ def _kept(module: str, *names: str) -> list[Row]:
 def _family(noun: str, released: str, module: str, verbs: str) -> list[Row]:
     """Return commands whose last word has stayed. The noun alone lists or shows."""
     return [
-        Row(noun if verb in ("list", "status") else f"{noun} {verb}", f"{released} {verb}", module)
+        Row(noun if verb in _LISTING else f"{noun} {verb}", f"{released} {verb}", module, verb in _LISTING)
         for verb in verbs.split()
     ]
 
@@ -56,12 +59,12 @@ ROWS = (
     Row("jwt", "connect ca jwt", "ca.jwts"),
     *_family("jwt-issuer", "connect ca jwt-issuer", "ca.jwts", "status enable disable rotate"),
     # Roots and the settings of the CA
-    Row("roots", "connect ca roots", "ca.connect_ca"),
+    Row("roots", "connect ca roots", "ca.connect_ca", is_listing=True),
     *_family("roots", "connect ca", "ca.change", "csr install-chain renew-intermediate distrust withdraw"),
     Row("rotate", "connect ca rotate", "ca.change"),
     Row("rotate undo", "connect ca undo", "ca.change"),
     Row("revoke", "connect ca revoke", "ca.revoke"),
-    Row("config", "connect ca get-config", "ca.connect_ca"),
+    Row("config", "connect ca get-config", "ca.connect_ca", is_listing=True),
     Row("config set", "connect ca update", "ca.change"),
     Row("config replace", "connect ca set-config", "ca.change"),
     Row("config plan", "connect ca plan", "ca.change"),
@@ -70,8 +73,8 @@ ROWS = (
     Row("invite", "acl join-token create", "hosts"),
     *_family("hosts", "acl host", "hosts", "list update delete prune"),
     Row("hosts read", "", "hosts"),
-    Row("services", "connect ca leaves", "ca.status"),
-    Row("services grants", "connect ca service list", "ca.grants"),
+    Row("services", "connect ca leaves", "ca.status", is_listing=True),
+    Row("services grants", "connect ca service list", "ca.grants", is_listing=True),
     Row("services set", "connect ca service set", "ca.grants"),
     Row("services unset", "connect ca service delete", "ca.grants"),
     Row("services renew", "connect ca renew", "ca.grants"),
@@ -89,13 +92,13 @@ ROWS = (
     Row("backup", "snapshot save", "snapshot"),
     Row("backup inspect", "snapshot inspect", "snapshot"),
     Row("restore", "snapshot restore", "snapshot"),
-    Row("cluster", "operator raft list-peers", "operator"),
+    Row("cluster", "operator raft list-peers", "operator", is_listing=True),
     Row("cluster add", "operator raft add-peer", "operator"),
     Row("cluster remove", "operator raft remove-peer", "operator"),
     Row("cluster transfer-leader", "operator raft transfer-leader", "operator"),
-    Row("cluster limits", "operator autopilot get-config", "operator"),
+    Row("cluster limits", "operator autopilot get-config", "operator", is_listing=True),
     Row("cluster https-ca", "operator keyring https-ca", "operator"),
-    Row("secret", "operator keyring status", "operator"),
+    Row("secret", "operator keyring status", "operator", is_listing=True),
     *_family("secret", "operator keyring", "secret_change", "change set"),
     *_family("upgrade", "operator upgrade", "upgrade", "status finish"),
     *_family("recover", "operator recover", "recover", "export import"),
@@ -108,12 +111,32 @@ RENAMED: Mapping[str, str] = {row.released: row.name for row in ROWS if row.rele
 
 def with_short_names(text: str) -> str:
     """Return a message with each released spelling of a command replaced by its name."""
-    return _spellings().sub(lambda found: f"caserver {RENAMED[found[1] or found[2]]}", text)
+    return spellings().sub(lambda found: f"caserver {names_in_messages()[found[1] or found[2]]}", text)
 
 
 @cache
-def _spellings() -> re.Pattern[str]:
-    """Match a released spelling after "caserver", or alone where its words cannot be ordinary English."""
-    longest_first = sorted(RENAMED, key=len, reverse=True)
-    alone = (each for each in longest_first if each.count(" ") > 1)
-    return re.compile(rf"(?<![\w-])(?:caserver ({'|'.join(longest_first)})|({'|'.join(alone)}))(?![\w-])")
+def names_in_messages() -> Mapping[str, str]:
+    """Return ``RENAMED``, and the names for the last words of released spellings, as in "give it to `partner add`"."""
+    names: dict[str, list[str]] = {}
+    for released, name in RENAMED.items():
+        for ending in (released.split(" ", count)[-1] for count in range(1, released.count(" ") + 1)):
+            names.setdefault(ending, []).append(name)
+    endings = {
+        ending: name
+        for ending, (name, *others) in names.items()
+        if re.search("[ -]", ending) and not others and not name.endswith(ending)
+    }
+    return endings | dict(RENAMED)
+
+
+@cache
+def spellings() -> re.Pattern[str]:
+    """Match a key of ``names_in_messages`` in group 1 or 2. The page uses the pattern, too, so it must be valid JavaScript.
+
+    Words that may be ordinary English match only after "caserver" or a backtick.
+    """
+    longest_first = sorted(names_in_messages(), key=len, reverse=True)
+    whole = "|".join(each for each in longest_first if each in RENAMED)
+    alone = "|".join(each for each in longest_first if each in RENAMED and each.count(" ") > 1)
+    quoted = "|".join(each for each in longest_first if re.search("[ -]", each))
+    return re.compile(rf"(?<![\w-])(?:caserver ({whole})|({alone}|(?<=`)(?:{quoted})))(?![\w-])")

@@ -22,11 +22,12 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 
 from caserver.cli import overview
 from caserver.cli.api import described
+from caserver.cli.causes import for_people, is_for_people
 from caserver.cli.flags import Command, CommandFailed, UsageError
 from caserver.cli.output import complain, listed_faults, say
 from caserver.cli.overview import GROUPS as GROUPS
 from caserver.cli.spiffe_ids import with_names
-from caserver.cli.style import is_released, styled
+from caserver.cli.style import styled
 from caserver.cli.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.client import ClientError
 from caserver.errors import InvalidConfig
@@ -82,7 +83,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     try:
         parsed = command.parse(arguments)
     except UsageError as exc:
-        complain(f"{exc}\n{usage}" + (f"\nFailed to parse args: {exc}" if is_released() else ""))
+        complain(f"{for_people(str(exc))}\n{usage}" + ("" if is_for_people() else f"\nFailed to parse args: {exc}"))
         return EXIT_FAILED
     if parsed.help_wanted:
         say(overview.command_help(command.words))
@@ -90,9 +91,9 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     try:
         return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
-        complain(f"{exc}\n{usage}")
+        complain(f"{for_people(str(exc))}\n{usage}")
     except CommandFailed as exc:
-        complain(str(exc))
+        complain(for_people(str(exc)))
     except ClientError as exc:
         complain(described(exc))
     except InvalidConfig as exc:

@@ -15,7 +15,8 @@ from caserver.cli.api import api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.management import ANONYMOUS, HOST_METHOD, is_management, managing_policies, read_access, rights_of
 from caserver.cli.out_files import warn_of_file
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, format_flag
+from caserver.cli.results import conclude, narrate
 from caserver.client.client import variable
 from caserver.common.files import replacing
 from caserver.common.text.quoting import first_few, printable
@@ -54,12 +55,17 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
         pending.replace(path)
     except OSError as exc:
         raise CommandFailed(f"Cannot replace {given}: {exc}; correct that, and repeat the command") from exc
-    say(f"{given} has the new token {new}. The old one is deleted, so replace every copy of this file.")
+    narrate(parsed, f"{given} has the new token {new}. The old one is deleted, so replace every copy of this file.")
     if is_continued:
         complain(
             f"Warning: an earlier run made this token. If {pending} was stolen since then, run this command again."
         )
-    (_delete_others if parsed.switch("delete-others") else _name_others)(using(path), new)
+    deleted = [old] if old else []
+    if parsed.switch("delete-others"):
+        deleted += _delete_others(using(path), new)
+    else:
+        _name_others(using(path), new)
+    conclude(parsed, {"File": given, "AccessorID": new, "Deleted": deleted})
 
 
 def _accessor(acl: ACL) -> str:
@@ -81,15 +87,16 @@ def _other_managers(acl: ACL, own: str) -> tuple[list[Any], set[str]]:
     return [each for each in tokens if each["AccessorID"] != own and is_management(each, managing)], managing
 
 
-def _delete_others(acl: ACL, own: str) -> None:
-    """Repeat until none is left: until its deletion, the token of a thief can make further ones."""
+def _delete_others(acl: ACL, own: str) -> list[str]:
+    """Return the deleted IDs. Repeat until none is left: until its deletion, the token of a thief can make further ones."""
+    deleted: list[str] = []
     for rounds in range(_ROUNDS):
         others, managing = _other_managers(acl, own)
         if not others:
-            say("No other management token exists.")
+            narrate(acl.parsed, "No other management token exists.")
             if rounds:
                 complain("Warning: each honest person or program that used one needs a new token: caserver help tokens")
-            return
+            return deleted
         for each in others:
             name = each["AccessorID"]
             if name == ANONYMOUS:  # it cannot be deleted
@@ -97,11 +104,15 @@ def _delete_others(acl: ACL, own: str) -> None:
                 acl.call(
                     "Error changing the anonymous token", "PUT", "token", name, document={**each, "Policies": kept}
                 )
-                say("Callers without a token had management permissions; these policies are detached now.")
+                narrate(
+                    acl.parsed, "Callers without a token had management permissions; these policies are detached now."
+                )
             else:
                 acl.call(f"Error deleting the management token {name}", "DELETE", "token", name)
-                say(
-                    f"Deleted the management token {name} {json.dumps(each['Description'])}: {printable(rights_of(each))}"
+                deleted.append(name)
+                narrate(
+                    acl.parsed,
+                    f"Deleted the management token {name} {json.dumps(each['Description'])}: {printable(rights_of(each))}",
                 )
     raise CommandFailed("Somebody keeps creating management tokens; block that caller in your firewall, and try again")
 
@@ -127,33 +138,37 @@ def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
         f"{count} of hosts" if method == HOST_METHOD else f"{count} of the auth method {printable(method)}"
         for method, count in deleted.items()
     )
-    say(f"Deleted tokens of logins: {', '.join(counts) or 'none'}.")
+    narrate(parsed, f"Deleted tokens of logins: {', '.join(counts) or 'none'}.")
     if deleted.keys() - {HOST_METHOD}:
-        say("Workload agents and signers log in again by themselves. Users of `caserver login` must repeat it.")
+        narrate(
+            parsed, "Workload agents and signers log in again by themselves. Users of `caserver login` must repeat it."
+        )
+    conclude(parsed, {"Deleted": dict(deleted)})
 
 
 COMMANDS = (
     Command(
         words="tokens delete-logins",
-        description="Delete the tokens of all logins, by auth methods and by hosts, as after a theft. Such a token keeps its "
+        description="Delete the tokens of all logins, as after a theft. That includes the tokens of hosts. Such a token keeps its "
         "services when you delete the binding rule, so correct rules and auth methods first. Workload agents and signers "
         "log in again by themselves; users of `caserver login` must repeat it. It needs acl:write.",
         example="caserver tokens delete-logins",
-        flags=api_flags(),
+        flags=api_flags(format_flag("text", "json")),
         run=_delete_logins,
     ),
     Command(
         words="tokens replace",
-        description="Replace the token in your token file by a new one with the same permissions, and delete the old one. It "
-        "needs acl:write. After an interruption, run it again.",
+        description="Replace the token in your token file, and delete the old token. The new token has the same "
+        "permissions. The command needs acl:write. After an interruption, run it again.",
         example="caserver tokens replace -token-file=cluster/management.token",
         flags=api_flags(
             Flag(
                 "delete-others",
                 "Also delete every other token with acl:write or operator:write, as after a theft or a restore. "
-                "This includes those of your own people and programs; `operator review` lists them.",
+                "This includes those of your own people and programs; `caserver review` lists them.",
                 takes=Takes.NOTHING,
-            )
+            ),
+            format_flag("text", "json"),
         ),
         run=_replace,
     ),

@@ -15,9 +15,10 @@ from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
-from caserver.cli.lists import Listing, show_data, show_list
+from caserver.cli.lists import Listing, show_list
 from caserver.cli.out_files import output_file
 from caserver.cli.output import complain, format_flag, say, server_now
+from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.cli.token_files import is_superseded, mark_token, token_with_secret
 from caserver.client import Answer, UnexpectedResponse
@@ -292,8 +293,9 @@ FORMAT = (
 )
 OUT = Flag(
     "out",
-    "Write the secret to this file (0600) and do not print it. A failure leaves the file as it is. It replaces a "
-    "former join string, an ended token, or one with the same permissions; anything else becomes FILE.kept-1.",
+    "Write the secret to this file (mode 0600) instead of printing it. After a failure, the file is unchanged. The command "
+    "overwrites a former join string, an invalid token, or a token with the same permissions. It renames any other file "
+    "to FILE.kept-1.",
     kind=Kind.WRITE,
 )
 DESCRIPTION = Flag("description", "Description for people.", kind=Kind.TEXT)

@@ -1,4 +1,4 @@
-"""Commands for one server: ``agent``, ``validate``, ``reload``, ``keygen`` and ``version``."""
+"""Commands for one server: ``server``, ``validate``, ``reload``, ``keygen`` and ``version``."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import complain, listed_faults, say
+from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.output import complain, format_flag, listed_faults, say, show
+from caserver.cli.results import conclude
 from caserver.common.text.fields import Fault, fault_text, fold
 from caserver.errors import InvalidConfig
 
@@ -127,13 +128,13 @@ _SETTINGS = (
     Flag(
         "rejoin",
         "Join a running cluster with an empty data_dir. A server that has lost its data votes again when it has caught up; a "
-        "new one also needs `caserver operator raft add-peer`. The setting join_existing does the same, and can stay.",
+        "new one also needs `caserver cluster add`. The setting join_existing does the same, and can stay.",
         takes=Takes.NOTHING,
         key="rejoin",
     ),
     Flag(
         "restore",
-        "Start a new cluster from this snapshot of caserver or Consul. Give every server the same file. It has no effect if data_dir has data.",
+        "Start a new cluster from this backup of caserver, or snapshot of Consul. Give every server the same file. It has no effect if data_dir has data.",
         placeholder="path",
         kind=Kind.READ,
     ),
@@ -145,6 +146,7 @@ _SETTINGS = (
         kind=Kind.NUMBER,
     ),
 )
+_FORMAT = format_flag("text", "json")
 _CONSUL = tuple(sorted(consul_flags(), key=lambda flag: flag.name))
 _AGENT_FLAGS = (
     ("Options (every setting can also be a variable: CASERVER_PORTS_HTTP sets ports.http)", (*SOURCES, *_SETTINGS)),
@@ -261,11 +263,12 @@ def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     try:
         warnings = _warnings(parsed, environ)
     except InvalidConfig as exc:
+        conclude(parsed, {"Valid": False, "Faults": exc.detail.splitlines(), "Warnings": []})
         raise CommandFailed(listed_faults("Config validation failed:", exc)) from exc
     for warning in warnings:
         complain(f"Warning: {warning}")
     if not parsed.switch("quiet"):
-        say("Configuration is valid!")
+        show(parsed, {"Valid": True, "Faults": [], "Warnings": list(warnings)}, lambda _: "Configuration is valid!")
 
 
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
@@ -295,17 +298,16 @@ def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
 def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ, one_server=True).call("Error reloading", "PUT", "/v1/agent/reload")
     found = answer.json() if answer.body else {"Changed": [], "Kept": []}  # a Consul agent sends no body
-    say("Configuration reload triggered")
-    if found["Changed"]:
-        say(f"Now in force: {', '.join(found['Changed'])}")
-    for kept in found["Kept"]:
-        say(f"Not in force: {kept['Setting']}; {kept['Remedy']}")
+    lines = ["Configuration reload triggered"]
+    lines += [f"Now in force: {', '.join(found['Changed'])}"] if found["Changed"] else []
+    lines += [f"Not in force: {kept['Setting']}; {kept['Remedy']}" for kept in found["Kept"]]
+    show(parsed, found, lambda _: "\n".join(lines))
 
 
-def _version(_: Parsed, __: Mapping[str, str]) -> None:
+def _version(parsed: Parsed, _: Mapping[str, str]) -> None:
     from importlib.metadata import version  # noqa: PLC0415 - loads slowly, and only this command needs it
 
-    say(f"caserver v{version('caserver')}")
+    show(parsed, {"Version": version("caserver")}, lambda found: f"caserver v{found['Version']}")
 
 
 COMMANDS = (
@@ -320,12 +322,11 @@ COMMANDS = (
         words="validate",
         usage="[options] FILE_OR_DIRECTORY...",
         arguments=Kind.READ,
-        description="Check a configuration without starting a server. It is read as `caserver server` would read it with the "
-        "same options and environment, and all faults are reported at once. The files of a workload agent are read as "
-        "`caserver workload` would read them.",
+        description="Check a configuration without starting a server. The command reads files, options and environment as "
+        "`caserver server` does, and reports all faults at once. It also checks the files of a workload agent.",
         example="caserver validate /etc/caserver/node1.hcl",
         flags=(
-            ("Output", (Flag("quiet", "Print nothing if the configuration is valid.", takes=Takes.NOTHING),)),
+            ("Output", (Flag("quiet", "Print nothing if the configuration is valid.", takes=Takes.NOTHING), _FORMAT)),
             *_AGENT_FLAGS,
         ),
         run=_validate,
@@ -333,20 +334,21 @@ COMMANDS = (
     Command(
         words="keygen",
         usage="",
-        description="Generate a cluster secret. Every server of the cluster needs it; nobody else may have it.",
+        description="Generate a cluster secret. Every server of the cluster needs this secret, and nobody else may have it.",
         run=_keygen,
     ),
     Command(
         words="reload",
-        description="Reload the configuration and TLS files of a running agent, as SIGHUP does. The output names the changed "
+        description="Reload the configuration and TLS files of a running server. SIGHUP does the same. The output names the changed "
         "settings and those that need a restart. If anything has a fault, nothing changes.",
-        flags=api_flags(),
+        flags=api_flags(_FORMAT),
         run=_reload,
     ),
     Command(
         words="version",
         usage="",
         description="Print the version.",
+        flags=options(_FORMAT),
         run=_version,
     ),
 )

@@ -7,11 +7,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from caserver.cli.causes import for_people
 from caserver.cli.failover import NO_LEADER, Failover, OneServer
 from caserver.cli.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, warn
-from caserver.cli.style import is_released
-from caserver.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
@@ -111,14 +111,9 @@ class API:
 
 def described(exc: ClientError, failure: str = "") -> str:
     """Return the message of a failed call, with its remedy on a second line."""
-    cause = _cause(exc) if isinstance(exc, UnexpectedResponse) and not is_released() else str(exc)
-    text = f"{failure}: {cause}" if failure else cause
+    text = f"{failure}: {exc}" if failure else str(exc)
     remedy = exc.remedy or ("find out why: caserver connect ca doctor" if f"({NO_LEADER})" in str(exc) else "")
-    return text + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else "")
-
-
-def _cause(exc: UnexpectedResponse) -> str:
-    return exc.text or f"the server has answered with status {exc.status}"
+    return for_people(text + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else ""))
 
 
 def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSettings:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES
 from caserver.cli.flags import Command, CommandFailed, Kind, Parsed, UsageError, options
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, format_flag
+from caserver.cli.results import conclude, narrate
 from caserver.errors import Corrupt
 
 if TYPE_CHECKING:
@@ -31,14 +32,18 @@ def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if not parts:
         raise CommandFailed(f"Nothing was verified: {'. '.join(unread)}")
     missing, notes = gaps(parts)
+    conclude(parsed, _document(parts, missing, notes, unread))
     for part in parts:
-        _report(part)
+        _report(parsed, part)
     for note in notes:
-        say(f"Note: {note}")
+        narrate(parsed, f"Note: {note}")
     for each in (*(f"FAULT: {each}" for each in missing), *(f"UNCHECKED: {each}" for each in unread)):
         complain(each)
     for server, part in last_lines(parts).items():
-        say(f"The last line of {server or 'an unknown server'} has the sequence number {part.end.seq} ({part.ended}).")
+        narrate(
+            parsed,
+            f"The last line of {server or 'an unknown server'} has the sequence number {part.end.seq} ({part.ended}).",
+        )
     if any(part.faults for part in parts) or (missing and not unread):
         raise CommandFailed("The audit trail was altered, or a part of it is missing.")
     if unread:
@@ -48,10 +53,28 @@ def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
             "The check is incomplete. Write the present and the former secrets into a file, and name it in "
             "CASERVER_CLUSTER_SECRET_FILE. If the cluster never had such a key, these lines were forged."
         )
-    say(
+    narrate(
+        parsed,
         "No line was changed, removed or reordered. Lines missing at the end cannot be detected here: compare the last "
-        "sequence numbers with the highest values of the metric caserver.audit.sequence in your monitoring."
+        "sequence numbers with the highest values of the metric caserver.audit.sequence in your monitoring.",
     )
+
+
+def _document(parts: Sequence[Part], missing: Sequence[str], notes: Sequence[str], unread: Sequence[str]) -> object:
+    files = [
+        {
+            "File": part.name,
+            "Server": part.server,
+            "First": part.first,
+            "Last": part.end.seq,
+            "Faults": list(part.faults),
+            "Unchecked": [{"First": each.first, "Last": each.last, "Key": each.key_id} for each in part.unchecked],
+            "Notes": list(part.notes),
+        }
+        for part in parts
+    ]
+    is_intact = not (missing or unread or any(part.faults or part.unchecked for part in parts))
+    return {"Intact": is_intact, "Files": files, "Missing": missing, "Unreadable": unread, "Notes": notes}
 
 
 def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, AuditKey]:
@@ -95,10 +118,10 @@ def _verified(names: Iterable[str], keys: Mapping[str, AuditKey]) -> tuple[list[
     return parts, unread
 
 
-def _report(part: Part) -> None:
-    say(f"{part.name}: lines {part.first} to {part.end.seq} of {part.server}, {part.began} to {part.ended}")
+def _report(parsed: Parsed, part: Part) -> None:
+    narrate(parsed, f"{part.name}: lines {part.first} to {part.end.seq} of {part.server}, {part.began} to {part.ended}")
     for note in part.notes:
-        say(f"Note: {part.name}: {note}")
+        narrate(parsed, f"Note: {part.name}: {note}")
     for each in part.unchecked[:_FAULTS_SHOWN]:
         key = each.key_id[:_KEY_SHOWN]
         complain(f"UNCHECKED: {part.name}: lines {each.first} to {each.last} cannot be checked without key {key}")
@@ -117,7 +140,7 @@ COMMANDS = (
         "compressed (gzip, xz, bzip2) ones included, in any order. The exit code is 1 if anything is wrong or unchecked.\n\nThe command needs the "
         "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
         example="caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
-        flags=options(*SOURCES[:2]),
+        flags=options(*SOURCES[:2], format_flag("text", "json")),
         run=_verify,
     ),
 )

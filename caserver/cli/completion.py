@@ -8,6 +8,7 @@ from caserver.cli.flags import Command, Kind, Parsed, Takes, UsageError
 from caserver.cli.help import pages
 from caserver.cli.output import say
 from caserver.cli.verbs import VERBS
+from caserver.commands import ROWS
 
 _BASH = """\
 # Install with:  caserver completion bash > /etc/bash_completion.d/caserver
@@ -39,6 +40,7 @@ end
 complete -c caserver -f -a '(__caserver_complete)'
 complete -c caserver -n 'not count (__caserver_complete) >/dev/null' -F
 """
+_FIRST_WORDS = {row.name.split()[0] for row in ROWS}
 _SCRIPTS = {"bash": _BASH, "zsh": _ZSH, "fish": _FISH}
 
 
@@ -66,7 +68,10 @@ def _flags(command: Command, previous: str, *, dashes: str) -> list[str]:
 def _completion(parsed: Parsed, _: Mapping[str, str]) -> None:
     shell, *words = parsed.arguments or [""]
     if shell == "words":
-        if found := candidates(words, VERBS):
+        found = candidates(words, VERBS)
+        if len(words) <= 1:  # offer a released spelling only if no name begins like the word
+            found = [each for each in found if each in _FIRST_WORDS] or found
+        if found:
             say("\n".join(found))
     elif shell in _SCRIPTS and not words:
         say(_SCRIPTS[shell])

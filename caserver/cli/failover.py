@@ -11,6 +11,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, BinaryIO
 
+from caserver.cli.causes import for_people
 from caserver.cli.output import complain
 from caserver.client.client import (
     Answer,
@@ -125,7 +126,7 @@ class Failover(Client):
         if not is_last and server.address not in self._reported:
             self._reported.add(server.address)
             failed, then = (without_password(each.address) for each in (server, self._servers[0]))
-            complain(f"Warning: {failed} failed, trying {then}: {' '.join(str(error).split())}")
+            complain(f"Warning: {failed} failed, trying {then}: {for_people(' '.join(str(error).split()))}")
 
 
 def _is_of_one_server(error: ClientError) -> bool:

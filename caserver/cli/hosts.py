@@ -11,10 +11,11 @@ from pathlib import Path
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, go_time
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
-from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, relative, seconds_since, short_ids, show_data, span
+from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, relative, seconds_since, short_ids, span
 from caserver.cli.login import labelled
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, emit, table, warn
+from caserver.cli.results import show_data
 from caserver.cli.style import is_released, respelled
 from caserver.common.text.fields import go_duration
 
@@ -351,7 +352,7 @@ COMMANDS = (
         ),
         Flag(
             "server",
-            "Fixed address at which the host reaches HTTPS. By default, it follows the list of servers.",
+            "Fixed address at which the host reaches HTTPS. By default, the host follows the list of servers.",
             Takes.VALUES,
             "host:port",
             kind=Kind.ADDRESS,
@@ -395,25 +396,25 @@ COMMANDS = (
     ),
     acl_command(
         "hosts prune",
-        "Delete the hosts that have not logged in for some time; a running agent does so every half hour. It refuses while "
-        "no other host shows that logins work, as after an outage or with a wrong clock.",
+        "Delete the hosts that have not logged in for some time. A running workload agent logs in every half hour. After "
+        "an outage or with a wrong clock, all hosts look silent, so the command refuses until another host has logged in.",
         "hosts prune -silent-for=720h -dry-run",
         _prune_hosts,
         Flag("silent-for", "Time since the last login: at least 2h.", placeholder="duration", kind=Kind.DURATION),
-        Flag("dry-run", "Only list these hosts.", Takes.NOTHING),
-        Flag("force", "Delete them even if no other host shows that logins work.", Takes.NOTHING),
+        Flag("dry-run", "Only list the silent hosts.", Takes.NOTHING),
+        Flag("force", "Delete these hosts even if no other host shows that logins work.", Takes.NOTHING),
         FORMAT[0],
     ),
     acl_command(
         "hosts update",
-        "Change a host or a join token. Fields without a flag stay as they are. Leaves with a removed service or name stay valid until "
+        "Change the services or names of a host. This also works before the host has joined. Fields without a flag stay as they are. Leaves with a removed service or name stay valid until "
         "they expire.",
         "hosts update web-1 -service=web -service=db",
         _update_host,
         *_SELECT,
         Flag(
             "service",
-            "Service of the host. Name all of them: they replace the former ones.",
+            "Service of the host. Name all services, because the new list replaces the former list.",
             Takes.VALUES,
             kind=Kind.SERVICE,
         ),

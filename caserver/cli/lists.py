@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 
 from caserver.cli.colour import plain
 from caserver.cli.flags import Flag, Parsed, Takes
-from caserver.cli.output import as_json, emit, escaped, say, table
+from caserver.cli.output import emit, escaped, say, table
+from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 
 DETAILED = Flag("detailed", "Show all details, in several lines for each item.", Takes.NOTHING, is_released=False)
@@ -26,14 +27,6 @@ class Listing(NamedTuple):
     empty: str  # the message in place of an empty list; it names the command that adds an item
     notes: Sequence[str] = ()  # messages below the list
     prose: Sequence[str] = ()  # headings of the columns that may be shortened; never a name that commands take
-
-
-def show_data(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
-    """Like ``output.show``, for a document with text from users: commands in that text keep their spelling."""
-    if parsed.text("format") == "json":
-        return emit(as_json(document))
-    text = as_text(escaped(document))
-    return emit(text if is_released() else text.rstrip("\n"))
 
 
 def show_list(parsed: Parsed, document: Any, long: Callable[[Any], str], short: Callable[[Any], Listing]) -> None:

@@ -273,7 +273,7 @@ COMMANDS = (
     Command(
         words="login",
         description="Exchange a JWT for a token, and write its secret to a file. The token expires after an hour, unless the auth "
-        "method has another MaxTokenTTL. Log in again before.",
+        "method has another MaxTokenTTL. Log in again before it expires.",
         example="caserver login -method=kubernetes -bearer-token-file=/var/run/secrets/caserver/token "
         "-token-sink-file=/run/caserver/token",
         flags=api_flags(
@@ -281,7 +281,7 @@ COMMANDS = (
             Flag("bearer-token-file", "File with the JWT.", kind=Kind.READ),
             Flag(
                 "token-sink-file",
-                "File for the token, with mode 0600. It replaces that of a former login; anything else becomes FILE.kept-1.",
+                "File for the token, with mode 0600. The token of a former login is overwritten; any other file is renamed to FILE.kept-1.",
                 kind=Kind.WRITE,
             ),
             Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES, kind=Kind.TEXT),
@@ -298,7 +298,7 @@ COMMANDS = (
     ),
     acl_command(
         "auth-methods create",
-        "Create an auth method, or replace it. It says which JWTs can be exchanged for tokens.",
+        "Create an auth method, or replace it. An auth method says which JWTs can be exchanged for tokens.",
         "auth-methods create kubernetes -type=jwt -config=@kubernetes.json",
         _create_method,
         _NAME,
@@ -339,7 +339,7 @@ COMMANDS = (
     ),
     acl_command(
         "binding-rules create",
-        "Create a binding rule. It says for which service a JWT gets a token.",
+        "Create a binding rule. A binding rule says for which service a JWT gets a token.",
         "binding-rules create -method=kubernetes -bind-name='${value.sa}' -selector='value.ns == shop'",
         _create_rule,
         Flag("method", "Name of the auth method.", kind=Kind.WORD),
@@ -348,7 +348,7 @@ COMMANDS = (
     ),
     acl_command(
         "binding-rules delete",
-        "Delete a binding rule. Its tokens stay.",
+        "Delete a binding rule. Tokens that were issued by the rule stay valid.",
         "binding-rules delete 3b303f1c",
         _delete_rule,
         _RULE_ID,

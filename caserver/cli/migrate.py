@@ -1,4 +1,4 @@
-"""``caserver operator migrate``: convert the data directory of release 8dec811."""
+"""``caserver migrate``: convert the data directory of release 8dec811."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from caserver.cli.agent import SOURCES
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, options
-from caserver.cli.output import say
+from caserver.cli.output import format_flag, show
 from caserver.cli.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keys
 from caserver.errors import Corrupt
 
@@ -28,7 +28,8 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except OSError as exc:
         raise CommandFailed(f"The migration did not finish: {exc}; correct that and run the command again") from exc
     if state is None:
-        say(f"{directory} already has the format of this release; nothing was changed.")
+        text = f"{directory} already has the format of this release; nothing was changed."
+        show(parsed, {"Changed": False}, lambda _: text)
         return
     lines = [
         f"Migrated server {config.node_name}. Its former files had no MACs, so check that this is your CA:",
@@ -40,7 +41,8 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
         f"The former files are {directory}/*{KEPT}. They keep sealed keys that the CA erases later.",
         "Remove them when you no longer need the way back.",
     ]
-    say("\n".join(lines))
+    roots = [{"ID": root.id, "Active": root.active} for root in state.roots]
+    show(parsed, {"Changed": True, "TrustDomain": state.trust_domain, "Roots": roots}, lambda _: "\n".join(lines))
 
 
 _NODE = Flag(
@@ -54,12 +56,12 @@ COMMANDS = (
     Command(
         words="migrate",
         usage="-config-file=FILE",
-        description="Convert a data directory of format 1. Stop all servers, run this command on each one, then start "
+        description="Convert a data directory of the first release to the present format. Stop all servers, run this command on each one, then start "
         "all of them. It keeps the former files, and can be repeated after an interruption.\n\n"
-        "Those files have no MACs, so the command trusts their content. Do not run it on a server that already ran a later "
+        "The former files are not authenticated, so the command trusts their content. Do not run it on a server that already ran a later "
         "release, unless you went back yourself. `caserver help releases` has all steps.",
         example="caserver migrate -config-dir=/etc/caserver/conf.d",
-        flags=options(*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS),
+        flags=options(*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS, format_flag("text", "json")),
         run=_migrate,
     ),
 )

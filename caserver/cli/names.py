@@ -10,11 +10,15 @@ _NONE = "none"
 
 def name_flags(remark: str = "") -> tuple[Flag, ...]:
     """Return the flags; ``remark`` ends the help of the first one."""
-    every = f"Name all: they replace the former ones, and `{_NONE}` removes them."
+    every = f"Give all names, because they replace the former names; `{_NONE}` removes all."
     return (
         Flag("dns", f"DNS name for the leaves. {every} {remark}".rstrip(), Takes.VALUES, "name", kind=Kind.HOST),
         Flag("ip", "IP address for the leaves; otherwise like -dns.", Takes.VALUES, "address", kind=Kind.WORD),
-        Flag("shared", "Allow names that have another owner. Each can then pose as the other.", Takes.NOTHING),
+        Flag(
+            "shared",
+            "Allow names that another service or host already has. Each owner can then pose as the other.",
+            Takes.NOTHING,
+        ),
     )
 
 

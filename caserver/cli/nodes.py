@@ -89,7 +89,8 @@ def _sections(stats: Mapping[str, Mapping[str, object]]) -> str:
 COMMANDS = (
     Command(
         words="members",
-        description="List the servers of the cluster with their status. Build is the version of Consul whose API they serve. "
+        description="List the servers in the layout of Consul. `caserver cluster` is easier to read. Build is the version of "
+        "Consul whose API the servers offer. "
         "During an upgrade, and with -detailed, it also shows the releases of caserver and the cluster level.",
         flags=api_flags(
             Flag("detailed", "Show all tags of each server.", takes=Takes.NOTHING),
@@ -107,7 +108,7 @@ COMMANDS = (
     ),
     Command(
         words="info",
-        description="Show build, Raft and runtime information of an agent.",
+        description="Show build, Raft and runtime information of one server.",
         flags=api_flags(format_flag("table", "json")),
         run=_info,
     ),

@@ -13,9 +13,10 @@ from typing import Any
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.lists import Listing, by_name, show_data, show_list
+from caserver.cli.lists import Listing, by_name, show_list
 from caserver.cli.out_files import output_file
 from caserver.cli.output import complain, format_flag, show, table, warn_of_even_servers
+from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN, go_duration
@@ -300,13 +301,13 @@ COMMANDS = (
     ),
     Command(
         words="cluster https-ca",
-        description="Print the CA of the HTTPS certificates that servers issue with tls.auto. There is one for each listed "
-        "cluster secret. It needs no token.",
+        description="Print the CA certificate that verifies the HTTPS of the servers. This applies to servers with "
+        "tls.auto. There is one CA for each cluster secret in use. The command needs no token.",
         example="caserver cluster https-ca -out=https-ca.pem",
         flags=api_flags(
             Flag(
                 "out",
-                "Replace the CAs of tls.auto in this file, which may be that of -ca-file. Others stay.",
+                "Replace the CAs of tls.auto in this file, which may be that of -ca-file. Other certificates in the file stay.",
                 placeholder="path",
                 kind=Kind.WRITE,
             ),
@@ -323,7 +324,7 @@ COMMANDS = (
     ),
     Command(
         words="cluster add",
-        description="Add a server to the running cluster. First start it with -rejoin or join_existing. The command waits until the "
+        description="Add a server to the running cluster. First start the new server with -rejoin or join_existing. The command waits until the "
         "server has caught up and votes. It is safe to repeat.",
         usage="[options] NAME",
         arguments=Kind.TEXT,
@@ -331,7 +332,7 @@ COMMANDS = (
         flags=api_flags(
             Flag(
                 "address",
-                "Raft address of the server. The default port is that of the agent.",
+                "Raft address of the server. The default port is that of the server that answers.",
                 placeholder="host[:port]",
                 kind=Kind.ADDRESS,
             ),
@@ -342,13 +343,13 @@ COMMANDS = (
     ),
     Command(
         words="cluster",
-        description="List the servers and the leader.",
+        description="List the servers, and show which one is the leader.",
         flags=api_flags(_FORMAT),
         run=_list_peers,
     ),
     Command(
         words="cluster remove",
-        description="Remove a server from the running cluster. Its process ends. It may be the leader, but a majority "
+        description="Remove a server from the running cluster. The process of that server ends. You may remove the leader, but a majority "
         "of the remaining servers must answer. The command is safe to repeat.",
         example="caserver cluster remove ca3",
         subject=Subject("NAME", "the name of the server, as `caserver cluster` shows it", ("id", "address")),
@@ -361,7 +362,7 @@ COMMANDS = (
     ),
     Command(
         words="cluster transfer-leader",
-        description="Transfer leadership to another server. The default is the one with the most recent log.",
+        description="Transfer leadership to another server. The default is the server with the most recent log.",
         example="caserver cluster transfer-leader ca2",
         subject=Subject("NAME", "the name of the server that becomes the leader", ("id",), is_optional=True),
         flags=api_flags(Flag("id", "Name of the new leader.", kind=Kind.WORD), _TEXT),

@@ -1,4 +1,4 @@
-"""``caserver operator recover``: move the state of stopped servers to a new list of servers."""
+"""``caserver recover``: move the state of stopped servers to a new list of servers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, format_flag, show
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
 
@@ -59,7 +59,8 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
             opened.write(exported.encode(keys.storage.for_file(EXPORT)))
     except (RecoveryRefused, Corrupt, JournalFailed, OSError) as exc:
         raise CommandFailed(f"Nothing was exported: {exc}") from exc
-    say(f"{_described(exported)}\nWritten to {file}. Keep this server stopped until all servers have imported.")
+    text = f"{_described(exported)}\nWritten to {file}. Keep this server stopped until all servers have imported."
+    show(parsed, {"File": str(file), **_facts(exported)}, lambda _: text)
 
 
 def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -82,7 +83,7 @@ def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
             changed = install(disk, plan, keys=keys.storage, node=config.node_name, names=names)
     except (RecoveryRefused, Corrupt, JournalFailed, OSError, ValueError) as exc:
         raise CommandFailed(f"Nothing was imported: {exc}") from exc
-    _report(config, plan, changed=changed)
+    _report(parsed, config, plan, changed=changed)
 
 
 def stopped_server(parsed: Parsed, environ: Mapping[str, str]) -> tuple[AgentConfig, Path]:
@@ -168,6 +169,19 @@ def _require_keys(keys: KeyIDs, plan: Import) -> None:
         )
 
 
+def _facts(exported: Export) -> dict[str, object]:
+    term, index = exported.position
+    return {
+        "Server": exported.node,
+        "Voter": exported.voter,
+        "Servers": list(exported.members),
+        "ClusterID": exported.cluster_id,
+        "Generation": exported.generation,
+        "Term": term,
+        "Index": index,
+    }
+
+
 def _described(exported: Export) -> str:
     term, index = exported.position
     voter = "" if exported.voter else " (not a voter, so it does not count)"
@@ -177,7 +191,7 @@ def _described(exported: Export) -> str:
     )
 
 
-def _report(config: AgentConfig, plan: Import, *, changed: bool) -> None:
+def _report(parsed: Parsed, config: AgentConfig, plan: Import, *, changed: bool) -> None:
     if not plan.is_majority:
         total = len(plan.chosen.members)
         complain(
@@ -199,14 +213,15 @@ def _report(config: AgentConfig, plan: Import, *, changed: bool) -> None:
         ]
     else:
         lines.append(f"Server {config.node_name} has already imported these exports; nothing was changed.")
-    say("\n".join(lines))
+    document = {"Changed": changed, "Chosen": plan.chosen.node, "Exports": [_facts(each) for each in plan.exports]}
+    show(parsed, document | {"IsMajority": plan.is_majority}, lambda _: "\n".join(lines))
 
 
 COMMANDS = (
     Command(
         words="recover export",
         usage="-config-file=FILE [-out=FILE]",
-        description="Write the state of a stopped server to a file. `caserver recover import` reads it on the "
+        description="Write the state of a stopped server to a file. `caserver recover import` reads the file on the "
         "servers of the new list. The file is authenticated with the cluster secret, and keys in it stay sealed.",
         example="caserver recover export -config-dir=/etc/caserver/conf.d -out=ca1.export",
         flags=options(
@@ -218,6 +233,7 @@ COMMANDS = (
                 placeholder="path",
                 kind=Kind.WRITE,
             ),
+            format_flag("text", "json"),
         ),
         run=_export,
     ),
@@ -225,7 +241,8 @@ COMMANDS = (
         words="recover import",
         usage="-config-file=FILE [-survivor] EXPORT...",
         arguments=Kind.READ,
-        description="Make this stopped server a member of the new list in its configuration. Give the exports of a majority "
+        description="Make this stopped server a member of a new list of servers. The peer blocks of its configuration are "
+        "that list. Give the exports of a majority "
         "of the old servers, the same ones on every new server. The most recent state is used.",
         example="caserver recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
         flags=options(
@@ -242,6 +259,7 @@ COMMANDS = (
                 takes=Takes.NOTHING,
             ),
             WITHOUT_ACLS,
+            format_flag("text", "json"),
         ),
         run=_import,
     ),

@@ -28,8 +28,9 @@ _FILE = Flag(
 COMMANDS = (
     Command(
         words="signer",
-        description="Answer the PodCertificateRequests of a Kubernetes cluster, and publish the roots as a ClusterTrustBundle, "
-        "until it is interrupted. `caserver help kubernetes` deploys it, and `caserver help pods` has its settings.",
+        description="Run the signer, which gives certificates to the pods of Kubernetes. The signer answers "
+        "PodCertificateRequests, and publishes the roots as a ClusterTrustBundle. "
+        "`caserver help kubernetes` deploys the signer, and `caserver help pods` has its settings.",
         example="caserver signer -config-file=/etc/caserver/conf.d",
         flags=(("Options", (_FILE,)),),
         run=_signer,

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes, options
-from caserver.cli.lists import show_data
 from caserver.cli.out_files import is_stream, output_file
 from caserver.cli.output import as_json, complain, emit, format_flag, table
+from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.common.text.text_files import NotAPath
 from caserver.errors import InvalidArchive
@@ -218,11 +218,11 @@ COMMANDS = (
         words="backup",
         usage="[options] FILE",
         arguments=Kind.WRITE,
-        description="Save a snapshot of the whole state. It contains roots, configuration, ledger, tokens and policies, and "
-        "is verified before FILE appears. If ACLs are enabled, the command needs a management token. It replaces a former "
-        "snapshot of caserver; any other FILE becomes FILE.kept-1.\n\n"
-        "Keys in the snapshot are sealed with the cluster secret. Back up that secret too, in another place: without it "
-        "the snapshot is useless.",
+        description="Save the whole CA to a file. The backup contains roots, configuration, the record of issued leaves, "
+        "hosts, tokens and policies. It is verified before FILE appears. If ACLs are enabled, the command needs a management "
+        "token. A former backup in FILE is overwritten; any other file is renamed to FILE.kept-1.\n\n"
+        "Keys in the backup are encrypted with the cluster secret. Keep a copy of that secret in another place: without the "
+        "secret, the backup is useless.",
         example="caserver backup backup.snap",
         subject=Subject(
             "FILE",
@@ -237,7 +237,7 @@ COMMANDS = (
         words="backup inspect",
         usage="[options] FILE",
         arguments=Kind.READ,
-        description="Verify a snapshot file and show its date, trust domain and roots. No server is needed. SealingKey "
+        description="Verify a backup, and show its date, trust domain and roots. No server is needed. SealingKey "
         "names the cluster secret that a restore needs, as `caserver secret` does. For a "
         "snapshot of Consul, it lists what `caserver server -restore=FILE` takes and what it leaves out.",
         example="caserver backup inspect backup.snap",
@@ -249,11 +249,11 @@ COMMANDS = (
         words="restore",
         usage="[options] FILE",
         arguments=Kind.READ,
-        description="Replace the state of the whole cluster with a snapshot. This includes roots, configuration, ledger, "
-        "tokens and policies. Nothing changes if the snapshot is damaged or was saved with an unknown cluster secret. If "
+        description="Replace the state of the whole cluster with a backup. This includes roots, configuration, hosts, "
+        "tokens and policies. Nothing changes if the backup is damaged or was saved with an unknown cluster secret. If "
         "ACLs are enabled, the command needs a management token.\n\n"
         "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
-        "tokens stay away. For a new cluster, use `caserver init -restore=FILE`.",
+        "strings do not return. For a new cluster, use `caserver init -restore=FILE`.",
         example="caserver restore -dry-run backup.snap",
         subject=_BACKUP,
         flags=api_flags(

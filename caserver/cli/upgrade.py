@@ -1,4 +1,4 @@
-"""``caserver operator upgrade``: show and finish an upgrade of the cluster."""
+"""``caserver upgrade``: show and finish an upgrade of the cluster."""
 
 from __future__ import annotations
 
@@ -54,14 +54,14 @@ def _text(document: Any) -> str:
 COMMANDS = (
     Command(
         words="upgrade",
-        description="Show the release of each server and the cluster level. It also names the next step of an upgrade.",
+        description="Show the release of each server and the cluster level. The output also names the next step of an upgrade.",
         flags=api_flags(format_flag("table", "json")),
         run=_status,
     ),
     Command(
         words="upgrade finish",
         description="Raise the cluster level after every server is upgraded. This enables the features of the new "
-        "release. Afterwards no server can go back to the former release, so save a snapshot first.",
+        "release. Afterwards no server can go back to the former release, so run `caserver backup` first.",
         flags=api_flags(format_flag("table", "json")),
         run=_finish,
     ),

@@ -43,11 +43,6 @@ def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
     for count in range(min(len(words), _WORDS_MAX), 0, -1):
         spelling, rest = " ".join(words[:count]), words[count:]
         if spelling in ROW_OF and spelling.count(" ") == count - 1:
-            return spelling, rest[1:] if rest and rest[0] in _LISTING and _only_lists(spelling) else rest
+            is_noun = ROW_OF[spelling].is_listing and spelling == ROW_OF[spelling].name
+            return spelling, rest[1:] if is_noun and rest and rest[0] in _LISTING else rest
     return "", words
-
-
-def _only_lists(spelling: str) -> bool:
-    row = ROW_OF[spelling]
-    shows = row.released.endswith(("list", "list-peers", "status", "roots", "leaves", "get-config"))
-    return shows and spelling != row.released

@@ -100,7 +100,7 @@ _AGENT = (
 _API = (
     Flag(
         "join-file",
-        "File with the join string of `caserver acl join-token create`. Needed once.",
+        "File with the join string of `caserver invite`. Needed once.",
         placeholder="path",
         kind=Kind.READ,
     ),
@@ -112,7 +112,7 @@ _API = (
     ),
     Flag(
         "http-addr",
-        "Address of a server: host:port, a URL or unix:///path. The others are used when one fails. Also CONSUL_HTTP_ADDR.",
+        "Address of a server: host:port, a URL or unix:///path. The others are used when one fails. Also CASERVER_HTTP_ADDR.",
         takes=Takes.VALUES,
         placeholder="address",
         key="servers",
@@ -166,7 +166,7 @@ def _workload(parsed: Parsed, environ: Mapping[str, str]) -> int:
 COMMANDS = (
     Command(
         words="workload",
-        description="Give the services of this host their certificates, and renew them, until it is interrupted. Private keys are "
+        description="Run the workload agent, which renews the certificates of this host. Private keys are "
         "made on this host. `caserver help workload` explains the files, the sockets and the configuration.",
         example="caserver workload -join-file=web.join -state-dir=/var/lib/caserver-workload -service=web -out=/etc/nginx/tls",
         flags=(("For one service", _SERVICE), ("Options", _AGENT), ("Servers of the certificate authority", _API)),

@@ -1,4 +1,4 @@
-"""``caserver connect ca cleanup``: pending cleanups at former CA providers."""
+"""``caserver cleanups``: pending cleanups at former CA providers."""
 
 from __future__ import annotations
 
@@ -54,8 +54,9 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
 COMMANDS = (
     Command(
         words="cleanups",
-        description="List pending cleanups at former CA providers. The leader retries each of them until it succeeds. "
-        "It holds back a key that the newest backups need, and leaves everything that came with a backup to you.",
+        description="List what is still to be removed at former CA providers. The leader retries each cleanup until it "
+        "succeeds. The leader keeps a key while the newest backups need that key. It never runs a cleanup that came with a "
+        "restored backup; you must do that cleanup yourself.",
         flags=api_flags(DETAILED, format_flag("text", "json")),
         run=_list,
     ),

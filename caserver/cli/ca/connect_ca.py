@@ -1,4 +1,4 @@
-"""``caserver connect ca``: the CA configuration, roots and leaves. ``change`` has the commands that change the CA."""
+"""``caserver config``, ``roots``, ``cert`` and ``sign``. ``change`` has the commands that change the CA."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from urllib.parse import quote
 from caserver.cli.api import API, api_flags
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.lists import DETAILED, Listing, show_data, show_list
+from caserver.cli.lists import DETAILED, Listing, show_list
 from caserver.cli.out_files import output_file
 from caserver.cli.output import as_json, emit, escaped, format_flag, left, say, server_now, table
+from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.client import Answer
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
@@ -251,14 +252,14 @@ _CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placehol
 COMMANDS = (
     Command(
         words="config",
-        description="Show the CA configuration. The output is valid input for set-config.",
+        description="Show the CA configuration. The output is JSON, and is valid input for `caserver config replace`.",
         example="caserver config > ca.json",
-        flags=api_flags(),
+        flags=api_flags(format_flag("json")),
         run=_get_config,
     ),
     Command(
         words="roots",
-        description="Show the trust bundle. It contains every root certificate whose leaves may be in use.",
+        description="List or export the root CA certificates. Together they are the trust bundle: every root whose leaves may be in use.",
         example="caserver roots -format=pem > roots.pem",
         flags=api_flags(DETAILED, _FORMAT),
         run=_roots,
@@ -286,8 +287,8 @@ COMMANDS = (
         words="sign",
         usage="[options] [FILE]",
         arguments=Kind.READ,
-        description="Sign a certificate signing request. The private key stays where it was created.",
-        example="caserver sign -csr-file=web.csr -cert-out=web.crt",
+        description="Sign a certificate signing request (CSR). FILE is the request. The private key stays where it was created.",
+        example="caserver sign web.csr -cert-out=web.crt",
         flags=api_flags(
             Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file", kind=Kind.READ),
             Flag(

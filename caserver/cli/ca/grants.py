@@ -1,4 +1,4 @@
-"""``caserver connect ca service`` and ``renew``: names, lifetimes and new keys for one service."""
+"""``caserver services set``, ``unset``, ``grants`` and ``renew``: names, lifetimes and new keys for one service."""
 
 from __future__ import annotations
 
@@ -111,14 +111,14 @@ COMMANDS = (
         words="services unset",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Take the granted names and lifetime from a service. It still gets leaves.",
+        description="Remove the granted names and lifetime of a service. The service still gets leaves.",
         example="caserver services unset db",
         flags=api_flags(DRY_RUN, _FORMAT),
         run=_delete,
     ),
     Command(
         words="services grants",
-        description="List the services that have names or a lifetime of their own.",
+        description="List the services that have DNS names or a lifetime of their own.",
         flags=api_flags(_FORMAT),
         run=_list,
     ),
@@ -126,7 +126,7 @@ COMMANDS = (
         words="services renew",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Make the holders of a service take new keys. The former leaves stay valid until they expire; after a "
+        description="Make all hosts of a service fetch new certificates with new keys. The former leaves stay valid until they expire; after a "
         "theft, use `caserver revoke`.",
         example="caserver services renew web",
         flags=api_flags(DRY_RUN, _FORMAT),

@@ -1,4 +1,4 @@
-"""``caserver connect ca jwt`` and ``jwt-issuer``: JWT-SVIDs, and their keys."""
+"""``caserver jwt`` and ``jwt-issuer``: JWT-SVIDs, and their keys."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
-from caserver.cli.lists import show_data
 from caserver.cli.output import format_flag, table, warn
+from caserver.cli.results import show_data
 from caserver.pki import cloud_limits
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"
@@ -89,8 +89,8 @@ COMMANDS = (
         words="jwt",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Print a JWT-SVID of a service. It needs the permission of a leaf. Whoever has the token can use it "
-        "until it expires.",
+        description="Print a JWT-SVID, a short-lived token that identifies a service. The command needs the same "
+        "permission as `caserver cert`. Anybody who has the token can use it until it expires.",
         example="caserver jwt web -audience=billing",
         subject=Subject(
             "SERVICE", "the name of the service", see="`caserver jwt-issuer -h` has the commands for keys and settings."
@@ -98,7 +98,7 @@ COMMANDS = (
         flags=api_flags(
             Flag(
                 "audience",
-                "Receiver of the token; required. Several can pose as the service to each other.",
+                "Receiver of the token; required. If a token has several receivers, each can pose as the service to the others.",
                 Takes.VALUES,
                 "name",
                 kind=Kind.AUDIENCE,
@@ -125,16 +125,16 @@ COMMANDS = (
                 placeholder="url",
                 kind=Kind.URL,
             ),
-            Flag("ttl", "Life of a token: 10s to 1h; 5m at first.", placeholder="duration", kind=Kind.DURATION),
+            Flag("ttl", "Life of a token: 10s to 1h. The default is 5m.", placeholder="duration", kind=Kind.DURATION),
             Flag(
                 "algorithm",
-                "ES256 at first, or RS256. A change takes five minutes.",
+                "ES256, the default, or RS256. A change takes five minutes.",
                 placeholder="name",
                 kind=Kind.WORD,
             ),
             Flag(
                 "rotation-period",
-                "Time for which a key signs: 1h to 8760h; 24h at first.",
+                "Time for which a key signs: 1h to 8760h. The default is 24h.",
                 placeholder="duration",
                 kind=Kind.DURATION,
             ),
@@ -150,7 +150,7 @@ COMMANDS = (
     ),
     Command(
         words="jwt-issuer rotate",
-        description="Let the next key sign now. Tokens of the former key stay valid, so after a theft use "
+        description="Sign JWT-SVIDs with the next key from now on. Tokens of the former key stay valid, so after a theft use "
         "`caserver revoke -all`.",
         flags=api_flags(Flag("force", "Rotate even if verifiers may lack the next key.", Takes.NOTHING), _FORMAT),
         run=_rotate,

@@ -1,4 +1,4 @@
-"""``caserver connect ca partner``: federation with other trust domains."""
+"""``caserver partners``: federation with other trust domains."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.partner_sources import source_lines
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.lists import DETAILED, Listing, by_name, relative, show_data, show_list
+from caserver.cli.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.output import as_json, emit, format_flag, server_now, table, warn
+from caserver.cli.results import show_data
 
 _PARTNERS = "/v1/connect/ca/partners"
 _FORMAT = format_flag("text", "json")
@@ -179,7 +180,7 @@ _SERVICE = Flag(
 COMMANDS = (
     Command(
         words="partners string",
-        description="Print the string with which another caserver adds this cluster as a partner. It has no secret.",
+        description="Print the partner string of this cluster. Another caserver gives the string to `caserver partners add`. The string contains no secret.",
         flags=api_flags(
             Flag(
                 "server",
@@ -194,8 +195,8 @@ COMMANDS = (
     ),
     Command(
         words="partners export",
-        description="Print the SPIFFE bundle of this cluster, for a partner that takes it from a file.",
-        flags=api_flags(),
+        description="Print the SPIFFE bundle of this cluster. Use it for a partner that cannot fetch the bundle, and reads it from a file.",
+        flags=api_flags(format_flag("json")),
         run=_export,
     ),
     Command(
@@ -203,7 +204,7 @@ COMMANDS = (
         usage="[options] [<partner string> | @<file>]",
         arguments=Kind.CONTENT,
         description="Let some services accept the identities of another trust domain. Give the string of another caserver, "
-        "or the flags of a SPIFFE bundle endpoint or a file. Whoever can change these decides whom the services accept.",
+        "or the flags of a SPIFFE bundle endpoint or a file. Check that source: anybody who can change it decides which callers the services accept.",
         example="caserver partners add -service=web @eu.partner",
         flags=api_flags(
             _SERVICE,
@@ -242,7 +243,7 @@ COMMANDS = (
         words="partners set",
         usage="[options] <trust domain>",
         arguments=Kind.TRUST_DOMAIN,
-        description="Name the services that get the bundle of a partner. They replace the former ones.",
+        description="Name the services that accept the identities of a partner. Name all of them, because the new list replaces the former list.",
         example="caserver partners set -service=web -service=api eu.example.org",
         flags=api_flags(_SERVICE, _FORMAT),
         run=_set,
@@ -251,7 +252,7 @@ COMMANDS = (
         words="partners remove",
         usage="[options] <trust domain>",
         arguments=Kind.TRUST_DOMAIN,
-        description="Remove a partner, so that all services refuse its identities. A restore does not bring it back.",
+        description="Remove a partner, so that all services refuse its identities. A restore does not bring the partner back.",
         example="caserver partners remove eu.example.org",
         flags=api_flags(_FORMAT),
         run=_remove,

@@ -1,4 +1,4 @@
-"""``caserver connect ca deny`` and ``allow``: which services get leaves."""
+"""``caserver services deny`` and ``allow``: which services get leaves."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import DRY_RUN, Command, Kind, Parsed, UsageError
-from caserver.cli.lists import show_data
 from caserver.cli.output import format_flag
+from caserver.cli.results import show_data
 
 
 def _deny(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -44,7 +44,7 @@ COMMANDS = (
         words="services deny",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Deny a service new leaves. Every server deletes the keys of the service from its cache. Leaves that "
+        description="Stop issuing certificates to a service. Every server deletes the keys of the service from its cache. Leaves that "
         "the service has stay valid until they expire.",
         example="caserver services deny old-web",
         flags=api_flags(DRY_RUN, format_flag("text", "json")),
@@ -54,7 +54,7 @@ COMMANDS = (
         words="services allow",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Allow a denied service new leaves again.",
+        description="Issue certificates to a denied service again.",
         example="caserver services allow old-web",
         flags=api_flags(DRY_RUN, format_flag("text", "json")),
         run=_allow,

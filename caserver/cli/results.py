@@ -1,0 +1,29 @@
+"""The result of a command, as text or as JSON. With -format=json, standard output has the JSON and nothing else."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from caserver.cli.flags import Parsed
+from caserver.cli.output import as_json, complain, emit, escaped, say
+from caserver.cli.style import is_released
+
+
+def show_data(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
+    """Like ``output.show``, for a document with text from users: commands in that text keep their spelling."""
+    if parsed.text("format") == "json":
+        return emit(as_json(document))
+    text = as_text(escaped(document))
+    return emit(text if is_released() else text.rstrip("\n"))
+
+
+def narrate(parsed: Parsed, text: str) -> None:
+    """Print a message about one step of a command that ends with ``conclude``."""
+    (complain if parsed.text("format") == "json" else say)(text)
+
+
+def conclude(parsed: Parsed, document: Any) -> None:
+    """Print the result if the user has asked for JSON. The text was printed step by step, with ``narrate``."""
+    if parsed.text("format") == "json":
+        emit(as_json(document))
