@@ -35,7 +35,7 @@ from caserver.cli.completion import candidates
         ("help comm", ["commands"]),
         ("help wo", ["workload"]),
         ("nope ", []),
-        ("version x -", ["-h"]),
+        ("version x -", ["-format=", "-h"]),
     ],
 )
 def test_candidates_for_a_line(line: str, expected: list[str]) -> None:
@@ -58,6 +58,14 @@ def test_every_command_can_be_completed_word_by_word(verb: str) -> None:
 def test_completion_words_prints_the_candidates(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", "words", "--", "snapshot", "s"], {}) == 0
     assert capsys.readouterr().out == "save\n"
+
+
+@pytest.mark.parametrize(("begun", "offered"), [("con", "config\n"), ("conn", "connect\n")])
+def test_the_first_word_is_a_released_spelling_only_if_no_name_fits(
+    begun: str, offered: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["completion", "words", "--", begun], {}) == 0
+    assert capsys.readouterr().out == offered
 
 
 @pytest.mark.parametrize("words", [[], ["tcsh"], ["bash", "zsh"]])
