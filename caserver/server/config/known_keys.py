@@ -108,7 +108,11 @@ HTTP_SETTINGS = (
         "The port for HTTPS. -1 turns HTTPS off. HTTPS also needs `tls.auto` or `cert_file`.",
         default=8501,
     ),
-    Setting("unix_sockets.mode", "The file permissions of the API's Unix sockets.", otherwise="`0660`"),
+    Setting(
+        "unix_sockets.mode",
+        "The file permissions of the API's Unix sockets, such as `0660`.",
+        otherwise="set by the umask of the server",
+    ),
     Setting("unix_sockets.user", "The user that owns the API's Unix sockets.", otherwise="the user of the server"),
     Setting("unix_sockets.group", "The group that owns the API's Unix sockets.", otherwise="the group of the server"),
     Setting(
