@@ -53,7 +53,10 @@ class Verdict:
         self._is_dev = bool(seen.settings.get("DevMode"))
         expected = "production" if self._is_dev else ""  # the row of the server says that instead
         found = (each for each in checks if each.remedy and each is not seen.refusal and each.name != expected)
-        self._findings = sorted(found, key=lambda each: each.is_warning)
+        # A revocation can continue only after the other problems are solved.
+        self._findings = sorted(
+            found, key=lambda each: (each.is_warning, each.result.startswith("RevocationUnfinished"))
+        )
         self._failures = sum(not each.is_warning for each in self._findings)
         self._unread = {"the CA": seen.refusal.result} if seen.refusal else seen.unread
 

@@ -1,0 +1,345 @@
+"""``status``, ``doctor``, ``services``, ``rotate`` and ``revoke`` under their short names, against a scripted server."""
+
+import json
+import subprocess
+import sys
+import threading
+from contextlib import redirect_stdout
+from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from caserver.cli import main
+from caserver.cli.api import API
+from caserver.cli.ca.first_election import wait_for_first_election
+from caserver.cli.flags import CommandFailed, Parsed
+from caserver.cli.style import styled
+from caserver.client.holder_health import AGENT_PAUSE
+from caserver.host.workload.commands import PAUSE
+from caserver.pki.certificates import key_id, load_certificate
+from tests.features.revocation.command_test import DONE
+from tests.testkit.builders import mesh
+from tests.testkit.doubles.screen import screen
+from tests.testkit.processes.cluster import free_ports
+
+CA, READY, HEALTH = "/v1/connect/ca", "/v1/status/ready", "/v1/operator/autopilot/health"
+OLD, NEW = ":".join(["aa"] * 20), ":".join(["bb"] * 20)
+OPEN = "connections that are open stay open; restart the services that the thief may have called"
+AT_START = "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves"
+FAILING = {"Service": "web", "Holder": "host web-1", "Reason": "WriteFailed", "Problem": "its agent cannot write the files",
+           "Remedy": "see: caserver connect ca leaves", "IsFailing": True, "IsAtRisk": False, "IsBehind": False,
+           "LastContact": None, "Risk": "", "BreaksAt": None}  # fmt: skip
+
+
+def after(**span):
+    return f"{datetime.now(UTC) + timedelta(**span):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def degraded(*codes):
+    return {"Degraded": [{"Code": each, "Reason": "a reason"} for each in codes]}
+
+
+def healthy():
+    """Return the answers of a healthy cluster, by path."""
+    root = {"ID": NEW, "Active": True, "NotAfter": after(days=400, hours=1), "RemovedAt": None}
+    servers = [
+        {
+            "Name": name,
+            "Leader": name == "ca1",
+            "SerfStatus": "alive",
+            "Healthy": True,
+            "Voter": True,
+            "LastContact": "0s",
+        }
+        for name in ("ca1", "ca2", "ca3")
+    ]
+    event = {"Subject": "Root bb", "Action": "Rotate the root: caserver connect ca rotate", "Automatic": False,
+             "ActAt": after(days=390, hours=1), "Urgent": False, "Problem": ""}  # fmt: skip
+    pem = mesh.root("ec-256", start=datetime.now(UTC) - timedelta(days=1))
+    certificate = {"RootCert": pem, "SigningKeyID": key_id(load_certificate(pem)).hex(":"), "IntermediateCerts": None,
+                   "NotBefore": after(days=-1)}  # fmt: skip
+    return {
+        f"{CA}/roots": {"ActiveRootID": NEW, "TrustDomain": mesh.TRUST_DOMAIN, "Roots": [root | certificate]},
+        READY: degraded(),
+        HEALTH: {"FailureTolerance": 1, "Servers": servers},
+        f"{CA}/forecast": {"Events": [event], "UncheckedServers": []},
+        "/v1/agent/self": {"DebugConfig": {"ACLsEnabled": True, "HTTPSAddrs": ["a"]}},
+        "/v1/acl/hosts/status": {"Joined": 1000, "Shared": 0, "MissingSinceRestore": 0, "Silent": 0},
+        f"{CA}/holders": {"Confirmed": 2, "Written": 0, "Unable": 0, "HoldersBehind": 0, "Failing": 0, "AtRisk": 0,
+                          "Moving": 0, "ReissueSeconds": 0, "Holders": [], "Unattended": [], "Unknown": "",
+                          "Revocation": None},
+        f"{CA}/status": {"Node": "ca1", "Leader": "ca1", "Services": 2, "DeniedServices": [], "Rotation": None,
+                         "Roots": [root | {"Issuer": "CN=pri-a.consul.ca.b.consul"}],
+                         "Backups": {"Enabled": True, "LastAt": None}},
+    }  # fmt: skip
+
+
+class Server:
+    """Answers by path. An answer is a document, a pair of status and text, or a list of these to give in turn."""
+
+    def __init__(self, address, answers, capsys):
+        self.address, self.answers, self._capsys = address, answers, capsys
+
+    def run(self, *words):
+        code = main(words, {"CASERVER_HTTP_ADDR": self.address})
+        return code, self._capsys.readouterr().out
+
+
+@pytest.fixture
+def server(capsys):
+    answers = healthy()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            found = answers.get(self.path.partition("?")[0], (404, ""))
+            if isinstance(found, list):
+                found = found.pop(0) if found[1:] else found[0]
+            status, text = found if isinstance(found, tuple) else (200, json.dumps(found))
+            self.send_response(status)
+            for name, value in {"Content-Length": len(text), "X-Consul-Index": 7, "X-Caserver-Backups": "on"}.items():
+                self.send_header(name, str(value))
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+        do_PUT = do_GET  # noqa: N815 - http.server looks for this name
+
+        def log_message(self, *_):
+            pass
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as http:
+        thread = threading.Thread(target=http.serve_forever, kwargs={"poll_interval": 0.005})
+        thread.start()
+        yield Server(f"127.0.0.1:{http.server_address[1]}", answers, capsys)
+        http.shutdown()
+        thread.join()
+
+
+def test_status_begins_with_the_verdict_and_ends_with_the_next_step(server):
+    assert server.run("status") == (
+        0,
+        """\
+Healthy: no problem found.
+
+Servers     3 of 3 connected, leader ca1; 1 may fail
+Root CA     bb:bb:bb:bb, expires in 1y 35d
+Services    2 with a valid leaf
+Hosts       1000 joined
+Partners    none
+Backups     automatic; ca1 has not written one yet
+
+Next: nothing to do for 1y 25d. Then rotate the root: caserver rotate
+""",
+    )
+
+
+@pytest.mark.parametrize(
+    ("path", "answer", "verdict", "code"),
+    [
+        (READY, degraded("NoLeader"), "problem", 1),
+        (READY, degraded("CallerAtLimit"), "warning", 0),
+        (HEALTH, (403, "Permission denied"), "unknown", 2),
+        (HEALTH, (500, "No cluster leader"), "unknown", 2),
+        ("/v1/acl/hosts/status", (403, "Permission denied"), "unknown", 2),
+        ("/v1/acl/hosts/status", (401, "ACL support disabled"), "healthy", 0),
+        (f"{CA}/holders", (404, ""), "unknown", 2),
+        (f"{CA}/partners", (500, "broken"), "unknown", 2),
+        (
+            "/v1/operator/upgrade",
+            {"Level": 3, "Hint": "", "Servers": [{"Name": "ca2", "Release": "0.3.0", "MaxLevel": 3}]},
+            "unknown",
+            2,
+        ),
+    ],
+)
+def test_status_is_healthy_only_if_it_could_check_everything(server, path, answer, verdict, code):
+    server.answers[path] = answer
+    exit_code, text = server.run("status", "-format=json")
+
+    assert (json.loads(text)["Verdict"], exit_code) == (verdict, code)
+    assert server.run("status")[1].startswith("Healthy") == (verdict == "healthy")
+
+
+def test_status_checks_the_chains_of_a_root_that_caserver_has_not_generated(server):
+    server.answers[f"{CA}/status"]["Roots"][0]["Issuer"] = "CN=Company"
+    server.answers[f"{CA}/roots"]["Roots"][0]["SigningKeyID"] = "00"
+    code, text = server.run("status")
+
+    assert (code, server.run("doctor")[0]) == (1, 1)
+    assert "FAIL  chains: " in text
+
+
+def test_status_fits_on_one_screen_with_many_problems_and_roots(server):
+    status = server.answers[f"{CA}/status"]
+    status["Roots"] += [{"ID": OLD, "Active": False, "RemovedAt": after(days=3)}] * 7
+    status |= {"Rotation": {"Moved": 1, "Services": 900, "Unknown": "x"}, "CSRWaits": True}
+    server.answers[f"{CA}/partners"] = {"Partners": [{"TrustDomain": "p" * 60}] * 50}
+    holders = [FAILING | {"Holder": f"\x1b[2J\n{'long ' * 200}", "Remedy": "repair " * 200}] * 100
+    server.answers[f"{CA}/holders"] |= {"Failing": 1000, "Holders": holders}
+    lines = server.run("status")[1].splitlines()
+
+    assert lines[0] == "Not healthy: 101 problems."
+    assert len(lines) < 24
+    assert all(len(each) <= 100 and each.isprintable() for each in lines)
+    assert any(each.endswith("more; `caserver doctor` explains them") for each in lines)
+
+
+def test_the_next_step_names_the_command_of_the_reason(server):
+    reason = "services still accept stolen leaves; run: caserver connect ca revoke -continue"
+    server.answers[READY] = {"Degraded": [{"Code": "RevocationUnfinished", "Reason": reason}]}
+
+    assert server.run("status")[1].endswith("Next: run `caserver revoke -continue`, unless it is still running\n")
+    server.answers[f"{CA}/holders"] |= {"Failing": 1, "Holders": [FAILING]}
+    assert server.run("status")[1].endswith("Next: solve the first problem: see: caserver services\n")
+
+
+def test_watching_redraws_a_terminal_and_tells_a_pipe_each_change_once(server):
+    status = server.answers[f"{CA}/status"]
+    answers = [status, status, status | {"Services": 3}, (403, "Permission denied")]
+    server.answers[f"{CA}/status"] = [*answers]
+    lines = server.run("status", "-watch")[1].splitlines()
+    server.answers[f"{CA}/status"] = [*answers]
+    with screen(columns=50) as terminal, redirect_stdout(terminal.stream):
+        server.run("status", "-watch")
+
+    assert [each[21:] for each in lines] == [
+        f"Healthy: no problem found. leader ca1; no rotation, services: {count}" for count in (2, 3)
+    ]
+    assert terminal.seen.count("Healthy") == 1
+    assert "3 with a valid leaf" in terminal.seen
+    assert max(map(len, terminal.seen.splitlines())) <= 50
+
+
+def test_status_does_not_load_the_certificate_library(server):
+    code = "import sys; from caserver.cli import main; main(sys.argv[1:], {}); print(*sys.modules, file=sys.stderr)"
+    words = [sys.executable, "-c", code, "status", f"-http-addr={server.address}"]
+    done = subprocess.run(words, capture_output=True, text=True, check=True)
+
+    assert done.stdout.startswith("Healthy")
+    assert not {"cryptography", "asyncio", "structlog"}.intersection(done.stderr.split())
+
+
+def test_the_estimate_of_a_revocation_uses_the_pause_of_the_agent():
+    assert AGENT_PAUSE == PAUSE
+
+
+@pytest.mark.parametrize(("words", "remedy"), [("doctor", "services"), ("connect ca doctor", "connect ca leaves")])
+def test_json_has_short_names_only_in_remedies(server, words, remedy):
+    server.answers[f"{CA}/holders"] |= {"Failing": 1, "Holders": [FAILING | {"Holder": "connect ca leaves"}]}
+    checks = json.loads(server.run(*words.split(), "-format=json")[1])["Checks"]
+    (check,) = (each for each in checks if each["Name"] == "holders")
+
+    assert check["Remedy"] == f"see: caserver {remedy}"
+    assert check["Result"].startswith("web on connect ca leaves:")
+
+
+def test_only_the_short_doctor_has_colour_and_a_verdict(server):
+    with screen() as short, redirect_stdout(short.stream):
+        server.run("doctor")
+    with screen() as released, redirect_stdout(released.stream):
+        server.run("connect", "ca", "doctor")
+
+    assert short.written.startswith("\x1b[32mOK\x1b[0m    clock ")
+    assert short.seen == f"{released.written}\nAll checks have passed.\n"
+
+
+def waited(address, pauses):
+    with styled({}, uses_names=True, is_released=False):
+        wait_for_first_election(API(Parsed({"http-addr": address}), {}), pauses.append)
+    return sum(pauses)
+
+
+def test_doctor_waits_for_the_first_leader_and_then_for_its_token(server, capsys):
+    answers = server.answers
+    answers[f"{CA}/roots"] = [{"Roots": []}, {"Roots": []}, answers[f"{CA}/roots"]]
+    answers[READY] = [degraded("NoLeader", "NotFounded"), degraded("CANotInitialized"), degraded()]
+    answers[HEALTH] = [(403, "ACL not found"), answers[HEALTH]]
+
+    assert waited(server.address, []) == 0.75
+    assert capsys.readouterr().err.splitlines() == [
+        "Waiting up to 30 s for the new cluster to elect its first leader.",
+        "Waiting up to 3 s for the new cluster to accept its token.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("age", "codes", "seconds"), [(5, ["NoLeader"], 0), (60, ["NoLeader"], 0), (60, [], 0), (5, [], 3)]
+)
+def test_doctor_waits_neither_for_a_lost_leader_nor_long_for_a_wrong_token(server, age, codes, seconds):
+    server.answers[f"{CA}/roots"]["Roots"][0]["NotBefore"] = after(minutes=-age)
+    server.answers |= {READY: degraded(*codes), HEALTH: (403, "ACL not found")}
+
+    assert waited(server.address, []) == seconds
+
+
+def test_doctor_waits_briefly_for_a_listener():
+    with pytest.raises(CommandFailed):
+        waited(f"127.0.0.1:{free_ports(1)[0]}", pauses := [])
+
+    assert sum(pauses) == 5
+
+
+def test_services_has_one_line_for_each_service(server):
+    leaf = {"Leaves": 2, "RootID": NEW, "ExpiresAt": after(days=2, minutes=30), "HoldersUnknown": False, "Failing": 0}
+    behind = {"HoldersBehind": 3, "Behind": [{"Holder": "host db-1", "Reason": "Silent"}]}
+    leaves = [leaf | {"Service": "api"}, leaf | behind | {"Service": "db"}, leaf | {"Service": "web", "Failing": 1}]
+    server.answers[f"{CA}/leaves"] = {"Matched": 3, "Total": 3, "Truncated": False, "Leaves": leaves}
+    server.answers[f"{CA}/leaves"]["Problems"] = [FAILING]
+
+    assert server.run("services")[1].splitlines()[:4] == [
+        "Service  Leaves  Root         Expires in  State",
+        "api      2       bb:bb:bb:bb  2d 0h       ok",
+        "db       2       bb:bb:bb:bb  2d 0h       old root on host db-1 (Silent) and 2 more",
+        "web      2       bb:bb:bb:bb  2d 0h       failing on host web-1 (WriteFailed)",
+    ]
+
+
+def test_rotate_prints_its_warnings_once_after_the_result(server):
+    rotation = {"FromRootID": OLD, "ToRootID": NEW, "Leaves": 2, "ReissueSeconds": 30, "OldRootRemovedAt": "2027-01-10"}
+    server.answers[f"{CA}/rotate"] = {"Rotation": rotation, "Effects": [], "Warnings": ["tell your partner"]}
+
+    assert server.run("rotate", "-wait") == (
+        0,
+        """\
+Root rotated: aa:aa:aa:aa -> bb:bb:bb:bb
+Running services get new leaves within 30 s.
+The old root stays trusted until 2027-01-10.
+
+Finished: no holder needs the old root.
+Holders of leaves: 2 confirmed.
+
+Warning: tell your partner
+""",
+    )
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_sure", "restarts"),
+    [({}, True, False), ({"Unchecked": 2}, False, True), ({"Unable": 1}, False, True), ({"Unknown": "x"}, False, True)],
+)
+def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure, restarts):
+    report = {"Steps": [f"Distrust the root {OLD}, and erase its key."], "Warnings": ["act now", OPEN, AT_START]}
+    server.answers[f"{CA}/revoke"] = DONE | report | {"Confirmed": 2, "Written": 0, "Unable": 0} | changes
+    code, text = server.run("revoke", "-host=web-1")
+    before, _, result = text.partition("Revoked: host web-1.")
+
+    assert (code, before) == (0, "Distrusted the root aa:aa:aa:aa, and erased its key.\nWarning: act now\n\n")
+    assert result.startswith(" Services refuse the stolen leaves.\n") == is_sure
+    assert (result.count(OPEN), result.count("Mosquitto"), result.count("act now")) == (1, restarts, 0)
+
+
+def test_a_revocation_that_fails_still_prints_its_warnings(server, capsys):
+    first = DONE | {"RootIDs": [OLD], "MayWithdraw": True, "Warnings": [OPEN]}
+    server.answers[f"{CA}/revoke"] = [first, (403, "Permission denied")]
+
+    assert main(["revoke", "-host=web-1", "-settle=0s", f"-http-addr={server.address}"], {}) == 1
+    assert f"Warning: {OPEN}" in capsys.readouterr().err
+
+
+def test_revoke_alone_explains_its_forms(capsys):
+    assert main(["revoke"], {}) == 1
+    assert [each.split()[2] for each in capsys.readouterr().err.splitlines() if each.startswith("  ")] == [
+        "-host=NAME",
+        "-service=NAME",
+        "-accessor-id=ID",
+    ]
