@@ -70,7 +70,7 @@ services:
     volumes:
       - ./secrets:/secrets
 
-  # docker compose run --rm admin connect ca status: any command, with the management token.
+  # docker compose run --rm admin status: any command, with the management token.
   admin:
     <<: *admin
     profiles: [tools]

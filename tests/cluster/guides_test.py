@@ -17,6 +17,8 @@ from tests.testkit.trials.stolen_server import Admin
 
 pytestmark = pytest.mark.timeout(300)
 
+LOGIN = ("create-the-auth-method", "bind-accounts-to-services", "check", "the-way-back")
+
 
 class Site:
     """Three servers, and the machine of their operator."""
@@ -28,6 +30,7 @@ class Site:
         self.home.mkdir(parents=True)
         shutil.copytree(servers.on(servers.nodes[0]).root / "opt", self.terminal.root / "opt", symlinks=True)
         self.terminal.run(f"caserver init -domain=mesh.internal -out=cluster {servers.arguments}")
+        shutil.copy(self.home / "cluster/management.token", self.home)  # TEMP
         self._admin = Admin(servers, self.terminal)
         for node in servers:
             self.install(node, node.name)
@@ -110,9 +113,10 @@ def test_a_pod_logs_in_until_the_auth_method_is_deleted(site):
     from_files = {"kubectl get --raw /openid/v1/": "cat ", "kubectl get --raw /.well-known/": "cat "}
     from_files['"/kubernetes.io'] = '"\\/kubernetes.io'  # the terminal would take it for a path
 
-    site.type(*steps("guides/logins.md"), where=from_files)
+    method, rule, check, back = (steps(f"guides/logins.md#{each}") for each in LOGIN)
+    site.type(*method, *rule, *method, *check, *back, where=from_files)  # the guide says that the first step can be repeated
 
-    site.type(str(steps("guides/logins.md#check")[-1]), fails=True)
+    site.type(str(check[-1]), fails=True)
     site.type("rm web.token")
     all_compared("guides/logins.md")
 

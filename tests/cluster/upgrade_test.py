@@ -16,6 +16,7 @@ from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.keys import private_key
+from tests.testkit.manual import all_compared, compare, steps
 from tests.testkit.processes.changing import LONG_TIMEOUTS, check_load, replace_all, steady_load
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
@@ -400,7 +401,10 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         write(n3, "/v1/snapshot", before)
         cluster.stop(n3)
         start(cluster, n3, CURRENT)
-        write(n1, "/v1/operator/upgrade/finish")
+        for step in steps("guides/upgrading.md"):
+            words = step.removeprefix("caserver ").replace("before-finish", f"{tmp_path}/before-finish")
+            compare(step, cli(n1, words).replace(f"{tmp_path}/", ""), varying=r"\b(?:n|ca)?\d+\b")
+        all_compared("guides/upgrading.md")
         write(n1, "/v1/snapshot", before)
         assert level(n3) == HIGHEST_LEVEL
 

@@ -6,11 +6,12 @@ import os
 import shutil
 import ssl
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from tests.testkit.keys import key_pem
-from tests.testkit.manual import blocks
+from tests.testkit.manual import all_compared, blocks, compare
 from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, wait_for
 from tests.testkit.programs.consul import ConsulCluster, find_program
 from tests.testkit.rigs.nodes import split_chain
@@ -21,6 +22,7 @@ CONSUL = find_program()
 DATACENTER = "east"
 SERVICES = 200
 HANDSHAKES = 16  # of each client in each stage; four with each server
+SIZES = r"(?<=about )\d+"
 ROOTS = "/v1/connect/ca/roots"
 
 pytestmark = [
@@ -39,7 +41,8 @@ def start_from_snapshot(servers, consul, short_id):
     first = servers.on(servers.nodes[0])
     (first.root / "opt/caserver/bin/consul").symlink_to(CONSUL)
     of_consul = f"unset CONSUL_HTTP_TOKEN_FILE; export CONSUL_HTTP_ADDR={consul.url} CONSUL_HTTP_TOKEN={MANAGEMENT}"
-    first.run("\n".join([of_consul, *save]))
+    first.run(f"{of_consul}\n{save[0]}")
+    first.type(save[1], varying=SIZES)
     first.type(*init, DATACENTER=DATACENTER, SERVERS=servers.arguments)
     for node in servers:
         terminal = servers.on(node)
@@ -51,8 +54,14 @@ def start_from_snapshot(servers, consul, short_id):
     first.type(" && ".join([*check, *names]), SHORT_ID=short_id)
     for node in servers:
         servers.on(node).type(*delete)
+
+    def type_as_admin(command):
+        printed = first.run(f"{check[0]} && {command}")
+        compare(command, printed, varying=SIZES)
+        return printed
+
     tls = ssl.create_default_context(cafile=first.home / "cluster/https-ca.pem")
-    steps = [f"{check[0]} && {command}" for (command,) in remaining]
+    steps = [partial(type_as_admin, command) for (command,) in remaining]
     return [Address(servers.https(node), tls) for node in servers], steps
 
 
@@ -95,11 +104,11 @@ def test_no_handshake_fails_while_services_move_from_consul_and_back(tmp_path):
                 assert get("/v1/agent/connect/ca/leaf/web", shop.token).status == 403
             assert move([shop, *services[100:]], one) == 4
             assert move([web, *services[2:100]], two) == 1
-            terminal = servers.on(servers.nodes[0])
-            assert "service-10 " in terminal.type(leaves)
+            assert "service-10 " in leaves()
 
             former = web.issuer
-            terminal.type(rotate)
+            rotate()
+            all_compared("guides/consul.md")
             wait_for("the new root", lambda: all(len(roots_of(node)[2]) == 3 for node in servers) or None)
             assert move(services[::2], three) == 2
             assert web.issuer != former

@@ -17,6 +17,7 @@ from cryptography import x509
 
 from caserver.client import Identity
 from tests.testkit.doubles.fake_ca import FakeCA, serving
+from tests.testkit.manual import all_compared, compare, steps
 from tests.testkit.processes.cluster import LOOPBACK, dies_with_us, free_ports, give_back, wait_for
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "deploy" / "examples"
@@ -111,6 +112,8 @@ def test_a_client_reaches_a_server(mesh: Mesh, client: str, server: str) -> None
     done = subprocess.run(command, env=mesh.environ, capture_output=True, text=True, check=False, timeout=60)
 
     assert (done.stdout.strip(), done.stderr) == ("hello", "")
+    compare(*steps("guides/python.md#check"), done.stdout)
+    all_compared("guides/python.md")
 
 
 @pytest.mark.usefixtures("shop")

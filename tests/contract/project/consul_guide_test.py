@@ -1,0 +1,13 @@
+"""The guide for Consul's users translates commands as the table of commands does."""
+
+import re
+
+from caserver.commands import RENAMED
+from tests.testkit.manual import section
+
+
+def test_each_command_of_consul_has_the_short_name_that_the_guide_gives():
+    rows = re.findall(r"(?m)^\| `consul (.+?)` \| `caserver (.+?)` \|$", section("guides/consul.md#consuls-commands"))
+
+    assert rows
+    assert rows == [(released, RENAMED[released]) for released, _ in rows]
