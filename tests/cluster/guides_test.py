@@ -114,7 +114,9 @@ def test_a_pod_logs_in_until_the_auth_method_is_deleted(site):
     from_files['"/kubernetes.io'] = '"\\/kubernetes.io'  # the terminal would take it for a path
 
     method, rule, check, back = (steps(f"guides/logins.md#{each}") for each in LOGIN)
-    site.type(*method, *rule, *method, *check, *back, where=from_files)  # the guide says that the first step can be repeated
+    site.type(
+        *method, *rule, *method, *check, *back, where=from_files
+    )  # the guide says that the first step can be repeated
 
     site.type(str(check[-1]), fails=True)
     site.type("rm web.token")

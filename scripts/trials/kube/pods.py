@@ -115,7 +115,7 @@ def _add_pay(node: Node) -> None:
     accessor = _signer_token(node)
     rule = 'service "web" {'
     node.edit("deploy/kubernetes/signer/signer.hcl", rule, f'service "pay" {{ accounts = ["shop/pay"] }}\n{rule}')
-    type_all(node, [each.replace("=ID", f"={accessor}") for each in commands(f"{GUIDE}#add-a-service")])
+    type_all(node, [each.replace(" ID ", f" {accessor} ") for each in commands(f"{GUIDE}#add-a-service")])
     servers.await_rollouts(node, "caserver")
     _apply_like_shop(node, "shop", "pay", node.run("cat /opt/scripts/caller.yaml"))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import io
 import json
 import os
 import re
@@ -10,6 +11,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import redirect_stdout
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -26,7 +28,7 @@ from caserver.host.signer.settings import read_settings as read_signer_settings
 from caserver.host.workload.settings import read_settings
 from caserver.pki.certificates import load_certificate
 from caserver.server.api.routes.table import ROUTES
-from tests.testkit.manual import page, section
+from tests.testkit.manual import all_compared, compare, page, section, steps
 
 ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
@@ -82,8 +84,11 @@ def create_secrets_of_compose(directory):
 def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create the secrets for Kubernetes with the command of the manual, and those of Compose beside them."""
     directory = tmp_path_factory.mktemp("deploy")
-    (words,) = re.findall(r"^\$ docker run .+ (init .+)", MANUAL, re.MULTILINE)
-    assert main(words.replace("/here", str(directory)).split(), {}) == 0
+    (step,) = (each for each in steps("guides/kubernetes.md") if each.startswith("docker run "))
+    with redirect_stdout(io.StringIO()) as printed:
+        assert main(step[step.index(" init ") :].replace("/here", str(directory)).split(), {}) == 0
+    compare(step, printed.getvalue().replace(str(directory), "/here"))
+    all_compared("guides/kubernetes.md")
     (directory / "compose").mkdir()
     create_secrets_of_compose(directory / "compose" / "secrets")
     return directory / "secrets"
