@@ -3,13 +3,15 @@
 import json
 import re
 import shutil
+import socket
+import subprocess
 import time
 
 import pytest
 
 from tests.testkit.builders import jwts
 from tests.testkit.manual import all_compared, blocks, compare, steps
-from tests.testkit.processes.cluster import wait_for
+from tests.testkit.processes.cluster import agent_command, dies_with_us, wait_for
 from tests.testkit.processes.installed import Terminal
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.traffic.moving import FromInit
@@ -33,14 +35,11 @@ class Site:
         shutil.copy(self.home / "cluster/management.token", self.home)  # TEMP
         self._admin = Admin(servers, self.terminal)
         for node in servers:
-            self.install(node, node.name)
+            shutil.copytree(self.home / "cluster" / node.name, servers.on(node).home / node.name)
+            servers.on(node).type(f"caserver install {node.name}")
         servers.wait_ready()
         token = (self.home / "cluster/management.token").read_text().strip()
         wait_for("the token", lambda: servers.leader().get("/v1/acl/tokens", token=token).status == 200 or None)
-
-    def install(self, node, folder):
-        shutil.copytree(self.home / "cluster" / folder, self.servers.on(node).home / folder)
-        self.servers.on(node).type(f"caserver install {folder}")
 
     def type(self, *commands, fails=False, varying="", where=None):
         """Type commands, and compare their output. ``where`` has a replacement for each example value in them."""
@@ -160,18 +159,27 @@ def test_the_guide_changes_the_secret_without_a_restart(site):
     all_compared("guides/change-secret.md")
 
 
-def test_a_new_server_replaces_a_removed_one(site):
-    """The new server takes the machine of the removed one. ``e2e/production_test.py`` types the other order, with systemd."""
+def _listens(address, port):
+    with socket.socket() as probe:
+        return probe.connect_ex((address, port)) == 0
+
+
+def test_a_new_server_replaces_a_running_one(site):
+    """``e2e/production_test.py`` also types the copy and the installation, which need SSH and systemd."""
     init, _copy, _install, add = steps("guides/servers.md#add-a-server")
-    node = site.servers.node("ca2")
-    site.type(*steps("guides/servers.md#remove-a-server"))
-    node.exit_code()
-    site.servers.lose(node)
-    shutil.rmtree(site.home / "cluster/ca2")
+    address, port = "127.0.0.4", site.servers.nodes[0].server_port
+    site.type(init, where={"10.0.0.5": address})
+    command = dies_with_us(agent_command("server", f"-config-file={site.home}/cluster/ca4/agent.hcl"))
+    with (site.home / "ca4.log").open("wb") as log, subprocess.Popen(command, stdout=log, stderr=log) as new:
+        try:
+            wait_for("the new server", lambda: _listens(address, port) or None)
+            site.type(add, where={"10.0.0.5": f"{address}:{port}"})
+            site.type(*steps("guides/servers.md#remove-a-server"))
+            site.servers.node("ca2").exit_code()
+            wait_for("a healthy cluster", lambda: site.type("caserver cluster || :").count(" ok ") == 3 or None)
+            listed = site.type(*steps("guides/servers.md#check"), varying="leader|follower")
+        finally:
+            new.kill()
 
-    site.type(init, where={"10.0.0.5": node.address})
-    site.install(node, "ca4")
-    site.type(add, where={"10.0.0.5": node.server_address})
-
-    assert sorted(re.findall(r"(?m)^ca\d", site.type(*steps("guides/servers.md#check")))) == ["ca1", "ca3", "ca4"]
+    assert re.findall(r"(?m)^ca\d", listed) == ["ca1", "ca3", "ca4"]
     all_compared("guides/servers.md")

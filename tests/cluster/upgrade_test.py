@@ -403,7 +403,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         start(cluster, n3, CURRENT)
         for step in steps("guides/upgrading.md"):
             words = step.removeprefix("caserver ").replace("before-finish", f"{tmp_path}/before-finish")
-            compare(step, cli(n1, words).replace(f"{tmp_path}/", ""), varying=r"\b(?:n|ca)?\d+\b")
+            compare(step, cli(n1, words).replace(f"{tmp_path}/", ""), varying=r"\d+ kB")
         all_compared("guides/upgrading.md")
         write(n1, "/v1/snapshot", before)
         assert level(n3) == HIGHEST_LEVEL

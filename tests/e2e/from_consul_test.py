@@ -22,7 +22,6 @@ CONSUL = find_program()
 DATACENTER = "east"
 SERVICES = 200
 HANDSHAKES = 16  # of each client in each stage; four with each server
-SIZES = r"(?<=about )\d+"
 ROOTS = "/v1/connect/ca/roots"
 
 pytestmark = [
@@ -42,7 +41,7 @@ def start_from_snapshot(servers, consul, short_id):
     (first.root / "opt/caserver/bin/consul").symlink_to(CONSUL)
     of_consul = f"unset CONSUL_HTTP_TOKEN_FILE; export CONSUL_HTTP_ADDR={consul.url} CONSUL_HTTP_TOKEN={MANAGEMENT}"
     first.run(f"{of_consul}\n{save[0]}")
-    first.type(save[1], varying=SIZES)
+    first.type(save[1])
     first.type(*init, DATACENTER=DATACENTER, SERVERS=servers.arguments)
     for node in servers:
         terminal = servers.on(node)
@@ -57,7 +56,7 @@ def start_from_snapshot(servers, consul, short_id):
 
     def type_as_admin(command):
         printed = first.run(f"{check[0]} && {command}")
-        compare(command, printed, varying=SIZES)
+        compare(command, printed)
         return printed
 
     tls = ssl.create_default_context(cafile=first.home / "cluster/https-ca.pem")
