@@ -76,7 +76,9 @@ def test_a_rotation_moves_the_host_and_is_undone(site):
         return json.loads(site.type("caserver roots -format=json"))["ActiveRootID"]
 
     first = active()
-    site.type(*steps("guides/rotate.md#rotate"), *steps("guides/rotate.md#check"))
+    site.type(*steps("guides/rotate.md#rotate"))
+    wait_for("the backup of the new root", lambda: site.type("caserver status || :").startswith("Healthy") or None)
+    site.type(*steps("guides/rotate.md#check"))
     assert active() != first
 
     site.type(*steps("guides/rotate.md#rotate-automatically"), *steps("guides/rotate.md#the-way-back"))

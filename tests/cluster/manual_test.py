@@ -152,6 +152,7 @@ def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vau
         *steps("guides/vault.md#check"),
         now,
         *steps("guides/vault.md#the-way-back"),
+        "caserver cleanups",
         now,
     ]
     if below_company:  # the page shows the output for a generated root

@@ -392,7 +392,7 @@ def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path,
 
 
 def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, oldest):
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, ("ca1", "ca2", "ca3")) as cluster:  # as in the guide
         n1, n2, n3 = cluster
         n3.prefix = prefix(oldest)
         linked(cluster.start_ready())
@@ -421,7 +421,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         n3.prefix, n3.extra = prefix(oldest), ["-rejoin"]
         cluster.start(n3)
         cluster.wait_for_log("run the same release of caserver on both", n3)
-        both = f"n3 runs caserver {OLDEST_VERSION}, this server runs {release()}"
+        both = f"{n3.name} runs caserver {OLDEST_VERSION}, this server runs {release()}"
         wait_for("the conflict", lambda: both in str(read(n2, "/v1/status/ready")) or None)
         assert wait_for("an answer", lambda: n3.try_get("/v1/status/ready")).status == 503
         assert n2.get(f"{LEAF}web").status == 200

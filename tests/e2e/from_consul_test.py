@@ -56,7 +56,7 @@ def start_from_snapshot(servers, consul, short_id):
 
     def type_as_admin(command):
         printed = first.run(f"{check[0]} && {command}")
-        compare(command, printed)
+        compare(command, printed, varying=r"^service-\d+ +\d+")
         return printed
 
     tls = ssl.create_default_context(cafile=first.home / "cluster/https-ca.pem")
