@@ -32,7 +32,6 @@ class Site:
         self.home.mkdir(parents=True)
         shutil.copytree(servers.on(servers.nodes[0]).root / "opt", self.terminal.root / "opt", symlinks=True)
         self.terminal.run(f"caserver init -domain=mesh.internal -out=cluster {servers.arguments}")
-        shutil.copy(self.home / "cluster/management.token", self.home)  # TEMP
         self._admin = Admin(servers, self.terminal)
         for node in servers:
             shutil.copytree(self.home / "cluster" / node.name, servers.on(node).home / node.name)
