@@ -185,8 +185,9 @@ def test_every_guide_and_runbook_has_the_same_form(file):
 def test_only_one_page_names_commits_and_former_cluster_levels():
     texts = {**PAGES, "README of the repository": README.read_text()}
     commit = r"(?<![\w-])(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}(?![\w-])"
+    prose = {name: re.sub(r"(?s)```console\n.+?```", "", text) for name, text in texts.items()}  # output has other IDs
 
-    assert [name for name, text in texts.items() if re.search(commit, text)] == ["releases"]
+    assert [name for name, text in prose.items() if re.search(commit, text)] == ["releases"]
     assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} == {"releases"}
 
 
