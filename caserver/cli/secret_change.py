@@ -19,7 +19,8 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.machine import execute
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, format_flag
+from caserver.cli.results import conclude, narrate
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 NEXT, FORMER = "next.secret", "former.secrets"  # in the folder of `init`
 _POLL = 0.2  # seconds
 _SLOW_POLL = 2.0  # seconds, while the answer lists many hosts
+_STDERR = 2  # descriptor
 _MANY_HOSTS = 100
 _RELOAD_SECONDS = 15.0
 _RELOAD_AGAIN = 2.0  # seconds; a server refuses a round until the others have reported the former one
@@ -107,7 +109,8 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
             raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}")
     except OSError as exc:
         raise CommandFailed(f"Cannot set the secret: {exc}") from exc
-    say(f"{config.node_name} has the keys {', '.join(key_ids)}")
+    narrate(parsed, f"{config.node_name} has the keys {', '.join(key_ids)}")
+    conclude(parsed, {"Node": config.node_name, "Keys": key_ids})
 
 
 def _check_round(parsed: Parsed, lines: Sequence[str], secret: str, path: Path) -> None:
@@ -161,7 +164,11 @@ class _Change:
         self._send(1)
         self._wait("every server to hold the new secret", lambda keyring: self._all(keyring, slice(None)))
         if self._parsed.switch("prepare"):
-            say(f"Copy {self._folder}/https-ca.pem to the clients that have one. Then run this without -prepare.")
+            narrate(
+                self._parsed,
+                f"Copy {self._folder}/https-ca.pem to the clients that have one. Then run this without -prepare.",
+            )
+            conclude(self._parsed, {"Key": self._key, "Finished": False})
             return
         self._send(2)
         self._note(2)
@@ -173,9 +180,15 @@ class _Change:
         self._note(3)
         keyring = self._wait("every server to drop the old secret", lambda keyring: len(keyring["Keys"]) == 1)
         (self._folder / NEXT).unlink()
-        say(f"The cluster has only key {self._key}. Copy {self._folder}/https-ca.pem to the clients that have one.")
-        say(f"Old backups and audit trails need {self._folder / FORMER}. Delete it together with them.")
-        say(older_roots_text(keyring).rstrip())
+        narrate(
+            self._parsed,
+            f"The cluster has only key {self._key}. Copy {self._folder}/https-ca.pem to the clients that have one.",
+        )
+        narrate(
+            self._parsed, f"Old backups and audit trails need {self._folder / FORMER}. Delete it together with them."
+        )
+        narrate(self._parsed, older_roots_text(keyring).rstrip())
+        conclude(self._parsed, {"Key": self._key, "Finished": True})
         if is_continued:
             complain(
                 "Warning: an earlier run made this secret. If a server or the folder was stolen since then, run this "
@@ -234,13 +247,14 @@ class _Change:
     def _send(self, number: int) -> None:
         import subprocess  # noqa: PLC0415 - every command loads this module
 
-        say(f"Round {number} of {len(_ROUNDS)}: {_ROUNDS[number - 1]}")
+        narrate(self._parsed, f"Round {number} of {len(_ROUNDS)}: {_ROUNDS[number - 1]}")
         remote = ["sudo"] * self._parsed.switch("sudo") + ["caserver", "operator", "keyring", "set"]
         for destination in self._parsed.arguments:
             command = ["ssh", "--", destination, *remote, f"-round={number}", f"-beside={self._beside}"]
             sys.stdout.flush()
             secret = f"{self._secret}\n".encode()
-            if subprocess.run(command, input=secret, env=self._environ, check=False).returncode:  # noqa: S603
+            output = _STDERR if self._parsed.text("format") == "json" else None
+            if subprocess.run(command, input=secret, stdout=output, env=self._environ, check=False).returncode:  # noqa: S603
                 raise CommandFailed(f"`{shlex.join(command)}` failed; correct that. {_AGAIN}")
 
     def _status(self) -> Any:
@@ -334,6 +348,7 @@ COMMANDS = (
                 placeholder="duration",
                 kind=Kind.DURATION,
             ),
+            format_flag("text", "json"),
         ),
         run=_change,
     ),
@@ -358,6 +373,7 @@ COMMANDS = (
                 kind=Kind.DURATION,
             ),
             *SOURCES[:2],
+            format_flag("text", "json"),
         ),
         run=_set,
     ),

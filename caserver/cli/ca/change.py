@@ -81,7 +81,10 @@ def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if "subject" in parsed.given:  # an empty one may be an empty variable of a script; the server refuses it
         query["subject"] = parsed.text("subject")
     made = API(parsed, environ).call("Error with the CSR", "PUT", "/v1/connect/ca/csr", query=query).json()
-    say(made["CSR"].rstrip() or "CSR discarded!")
+    if parsed.text("format") == "json":
+        emit(as_json(made))
+    else:
+        say(made["CSR"].rstrip() or "CSR discarded!")
     for each in made.get("Warnings") or ():
         complain(warning(each))
     return 0
@@ -427,6 +430,7 @@ COMMANDS = (
                 placeholder="name",
                 kind=Kind.TEXT,
             ),
+            _FORMAT,
         ),
         run=_csr,
     ),

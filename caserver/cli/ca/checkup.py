@@ -86,6 +86,9 @@ class Checkup:
         except CommandFailed as exc:
             self.refusal = _refusal(exc)
             return [self.refusal, *ca_health.check_problems("this server", problems)]
+        unchecked = ", ".join(self.forecast["UncheckedServers"])
+        if unchecked and all(each["Healthy"] for each in self.health["Servers"]):  # otherwise a check names the server
+            self.unread["some HTTPS certificates"] = f"no answer from {unchecked}"
         known = self.health.get("Degraded", [])  # by the leader; it alone watches the provider
         covered = {"ServerUnreachable", *ca_health.NAMED_FOR_OPERATORS.intersection(each["Code"] for each in known)}
         problems = [each for each in problems if each not in known and each["Code"] not in covered]

@@ -64,10 +64,15 @@ def _stage(api: API, *, is_new: bool) -> _Stage | None:
     if "NotFounded" in codes or not roots or (is_new and codes & STARTING):
         return _ELECTION
     is_young = now is not None and len(roots) == 1 and now - datetime.fromisoformat(roots[0]["NotBefore"]) < _NEW_ROOT
-    if codes or not (is_new or is_young):
-        return None
+    return _last_stage(api, is_new=is_new) if (is_new or is_young) and not codes else None
+
+
+def _last_stage(api: API, *, is_new: bool) -> _Stage | None:
+    """Return what a cluster waits for that has just got its leader and its root."""
     try:
         health = health_document(api, "/v1/operator/autopilot/health")
+        is_silent = is_new and health_document(api, "/v1/connect/ca/forecast")["UncheckedServers"]
     except CommandFailed as exc:
         return _TOKEN if status_of(exc) == HTTPStatus.FORBIDDEN and "ACL not found" in str(exc.__cause__) else None
-    return _ELECTION if is_new and not all(each["Healthy"] and each["Voter"] for each in health["Servers"]) else None
+    is_joining = is_new and not all(each["Healthy"] and each["Voter"] for each in health["Servers"])
+    return _ELECTION if is_joining or is_silent else None

@@ -110,6 +110,21 @@ def test_a_change_that_an_earlier_run_began_says_that_a_thief_may_have_its_secre
     assert (tmp_path / "former.secrets").read_text().split() == [NEW, OLD]
 
 
+def test_with_json_the_rounds_and_the_output_of_ssh_go_to_standard_error(file, tmp_path, capfd):
+    new = Keyring([decode_secret(NEW)]).key_ids[0]
+    (tmp_path / "ssh").write_text("#!/bin/sh\necho from ssh\n")
+    (tmp_path / "next.secret").write_text(NEW)
+    with scripted_server() as server:
+        server.answers(json.dumps({"Nodes": [{"Node": "ca1", "Keys": [KEY, new]}]}))
+        flags = [f"-http-addr={server.address}", f"-dir={tmp_path}", "-prepare", "-format=json"]
+        main(["secret", "change", *flags, "a"], {"PATH": os.environ["PATH"]})
+    out, err = capfd.readouterr()
+
+    assert json.loads(out) == {"Key": new, "Finished": False}
+    assert "Round 1 of 3" in err
+    assert "from ssh" in err
+
+
 def test_a_server_that_was_added_after_the_last_round_passes_a_repetition(file, tmp_path, monkeypatch):
     (tmp_path / "systemctl").write_text("#!/bin/sh\n")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(OLD.encode())))

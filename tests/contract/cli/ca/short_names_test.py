@@ -143,6 +143,7 @@ Next: nothing to do for 1y 25d. Then rotate the root: caserver rotate
         ("/v1/acl/hosts/status", (403, "Permission denied"), "unknown", 2),
         ("/v1/acl/hosts/status", (401, "ACL support disabled"), "healthy", 0),
         (f"{CA}/holders", (404, ""), "unknown", 2),
+        (f"{CA}/forecast", {"Events": [], "UncheckedServers": ["ca3"]}, "unknown", 2),
         (f"{CA}/partners", (500, "broken"), "unknown", 2),
         (
             "/v1/operator/upgrade",
@@ -254,11 +255,13 @@ def test_doctor_waits_for_the_first_leader_and_then_for_its_token(server, capsys
     answers[f"{CA}/roots"] = [{"Roots": []}, {"Roots": []}, answers[f"{CA}/roots"]]
     answers[READY] = [degraded("NoLeader", "NotFounded"), degraded("CANotInitialized"), degraded()]
     answers[HEALTH] = [(403, "ACL not found"), answers[HEALTH]]
+    answers[f"{CA}/forecast"] = [{"UncheckedServers": ["ca3"]}, answers[f"{CA}/forecast"]]
 
-    assert waited(server.address, []) == 0.75
+    assert waited(server.address, []) == 1
     assert capsys.readouterr().err.splitlines() == [
         "Waiting up to 30 s for the new cluster to elect its first leader.",
         "Waiting up to 3 s for the new cluster to accept its token.",
+        "Waiting up to 30 s for the new cluster to elect its first leader.",
     ]
 
 
@@ -334,6 +337,12 @@ def test_a_revocation_that_fails_still_prints_its_warnings(server, capsys):
 
     assert main(["revoke", "-host=web-1", "-settle=0s", f"-http-addr={server.address}"], {}) == 1
     assert f"Warning: {OPEN}" in capsys.readouterr().err
+
+
+def test_the_csr_is_available_as_json(server):
+    server.answers[f"{CA}/csr"] = {"CSR": "text"}
+
+    assert json.loads(server.run("roots", "csr", "-format=json")[1]) == {"CSR": "text"}
 
 
 def test_revoke_alone_explains_its_forms(capsys):
