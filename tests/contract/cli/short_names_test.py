@@ -1,0 +1,226 @@
+"""What the short names print: lists, results and errors."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pty
+import shlex
+import socket
+from contextlib import redirect_stdout
+from glob import glob
+from pathlib import Path
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from caserver.cli import main
+from caserver.cli.causes import for_people
+from caserver.cli.style import styled
+from caserver.client import Client, ClientError, ClientSettings
+from caserver.commands import with_short_names
+from tests.contract.acl_world import MASTER, UNKNOWN, guarded, made_token, put
+from tests.contract.world import World
+from tests.testkit.doubles.scripted import scripted_server
+
+Capture = pytest.CaptureFixture[str]
+HOSTILE = "acl host list\x1b[2J\nforged " + "x" * 150
+SHOWN = r"acl host list\u001b[2J\nforged"
+NOW, EARLIER, LATER = (f"2026-11-23T{each}:00Z" for each in ("11:57", "09:00", "13:00"))  # the server says 12:00
+
+
+async def run(world: World, capsys: Capture, line: str, *, token: str = MASTER, code: int = 0) -> tuple[str, str]:
+    environ = {"CASERVER_HTTP_ADDR": "{}:{}".format(*world.server.addresses[0]), "CASERVER_HTTP_TOKEN": token}
+    capsys.readouterr()
+    with capture_logs():  # the server of this process would log to standard output
+        found = await asyncio.to_thread(main, shlex.split(line), environ)
+    out, err = capsys.readouterr()
+    assert found == code, err
+    return out, err
+
+
+def answered(capsys: Capture, line: str, *documents: object) -> tuple[str, list[str]]:
+    """Return the output of a command that gets these answers, and its requests."""
+    with scripted_server() as server:
+        server.answers_in_turn(*map(json.dumps, documents))
+        main([*line.split(), f"-http-addr={server.address}"], {})
+    return capsys.readouterr().out, [f"{each.method} {each.target}" for each in server.asked]
+
+
+def host(start: str, name: str, **members: Any) -> dict[str, Any]:
+    usual = {"Description": "", "Services": ["web"], "Joined": True, "CreateTime": EARLIER, "LastProofTime": NOW}
+    return {"ID": start.ljust(36, "0"), "Name": name, **usual, **members}
+
+
+def test_hosts_are_sorted_by_name_and_have_their_state_in_a_word(capsys: Capture) -> None:
+    hosts = [
+        host("1", "", Joined=False, LastProofTime=None, ExpirationTime=LATER),
+        host("2", "web-10", LastProofTime=EARLIER, Problems=[{"IsFailing": False}]),
+        host("3", "web-2", Problems=[{"IsFailing": False}, {"IsFailing": True}]),
+        host("4", "db", Problems=[{"IsFailing": False}]),
+        host("5", "Web-1"),
+        host("6", "web-3", Machines=[{}, {}]),
+        host("7", "late", Joined=False, LastProofTime=None, ExpirationTime=NOW),
+    ]
+
+    rows, notes = answered(capsys, "hosts", hosts)[0].split("\n\n")
+
+    assert rows.splitlines() == [
+        "Name    ID        Services  State    Last Contact",
+        "db      40000000  web       behind   3m ago",
+        "late    70000000  web       expired  -",
+        "Web-1   50000000  web       ok       3m ago",
+        "web-2   30000000  web       failing  3m ago",
+        "web-3   60000000  web       cloned   3m ago",
+        "web-10  20000000  web       silent   3h ago",
+        "-       10000000  web       invited  -",
+    ]
+    assert "caserver doctor" in notes
+
+
+def test_ids_with_the_same_beginning_are_shown_whole(capsys: Capture) -> None:
+    hosts = [host("aaaaaaaa1", "a"), host("aaaaaaaa2", "b")]
+
+    assert all(each["ID"] in answered(capsys, "hosts", hosts)[0] for each in hosts)
+
+
+@pytest.mark.parametrize(("given", "is_deleted"), [("db", False), ("db310000", True), ("WEB", True)])
+def test_the_name_of_a_missing_host_is_not_taken_for_an_id(given: str, is_deleted: bool, capsys: Capture) -> None:
+    hosts = [host("db31", "web")]
+
+    _, requests = answered(capsys, f"hosts delete {given}", hosts, hosts)
+
+    assert (f"DELETE /v1/acl/host/{hosts[0]['ID']}" in requests) == is_deleted
+
+
+def test_cluster_answers_without_a_leader(capsys: Capture) -> None:
+    states = {"ca1": ("alive", "0.4.0"), "ca2": ("failed", "")}
+    raft = [{"Node": each, "Address": f"{each}:8300", "Leader": False, "Voter": True} for each in states]
+    health = [{"Name": name, "SerfStatus": a, "Version": b, "Healthy": False} for name, (a, b) in states.items()]
+
+    out, requests = answered(capsys, "cluster", "", {"Servers": raft}, {"Servers": health})
+
+    assert out.splitlines()[1:3] == [
+        "ca1   ca1:8300  follower  running      0.4.0",
+        "ca2   ca2:8300  follower  unreachable  -",
+    ]
+    assert "no leader" in out
+    assert all(each.endswith("?stale=") for each in requests[1:])
+
+
+async def test_the_text_of_users_keeps_its_words_and_its_row(capsys: Capture) -> None:
+    async with guarded() as world:
+        await put(world, "/v1/acl/policy", {"Name": "p", "Description": HOSTILE, "Rules": "# connect ca roots"})
+        await put(world, "/v1/acl/join-token", {"HostName": "h", "Services": ["web"], "Description": HOSTILE})
+        await made_token(world, Description=HOSTILE, Policies=[{"Name": "p"}])
+
+        for line, count in (("policies", 3), ("tokens", 4)):
+            out, _ = await run(world, capsys, line)
+            assert SHOWN in out
+            assert (len(out.splitlines()), max(map(len, out.splitlines()))) == (count, 100)
+        for line in ("hosts -detailed", "hosts read h", "tokens -detailed", "policies read p"):
+            assert f"{SHOWN} {'x' * 150}\n" in (await run(world, capsys, line))[0]
+        assert "# connect ca roots" in (await run(world, capsys, "policies read p"))[0]
+
+
+async def test_management_tokens_come_first_whatever_their_names(capsys: Capture) -> None:
+    async with guarded() as world:
+        await made_token(world, 'operator = "read"', Description="a reader")
+        hidden = await made_token(world, 'acl = "write"', Description="zz harmless")
+
+        rows = [each.split()[:2] for each in (await run(world, capsys, "tokens"))[0].splitlines()[1:]]
+        assert [kind for _, kind in rows] == ["management", "management", "other", "anonymous"]
+
+        assert "zz harmless" in (await run(world, capsys, f"tokens read {rows[1][0]}"))[0]
+        await run(world, capsys, f"tokens delete {rows[1][0]}")
+        assert hidden["AccessorID"] not in world.log.state.acl.tokens
+
+
+def test_tokens_of_hosts_and_logins_are_only_counted(capsys: Capture) -> None:
+    tokens = [{"AccessorID": f"{n}" * 36, "AuthMethod": each} for n, each in enumerate(("", "(host)", "(host)", "k8s"))]
+
+    assert "2 tokens of hosts and 1 token of logins" in answered(capsys, "tokens", tokens)[0]
+    assert len(answered(capsys, "tokens -all", tokens)[0].splitlines()) == 5
+
+
+async def test_every_command_of_a_day_prints_short_names_or_only_json(
+    capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    empty = ("hosts", "auth-methods", "binding-rules", "partners", "services grants")
+    lines = (
+        *empty,
+        *("roots", "cleanups", "cert web", "backup", "jwt-issuer", "version", "tokens delete-logins", "acl enable"),
+        *("invite h -service=web", "hosts read h", "hosts update h -service=db", "hosts prune -silent-for=2h"),
+        *("hosts delete h", "policies create p", "policies update p -description=d", "policies delete p"),
+    )
+    async with guarded() as world:
+        for line in lines:
+            out, err = await run(world, capsys, line)
+            assert out
+            assert with_short_names(out + err) == out + err
+            assert line not in empty or "with: caserver " in out
+        assert len(await asyncio.to_thread(glob, "caserver-2*.snap")) == 1
+        for line in lines:
+            json.loads((await run(world, capsys, f"{line} -format=json"))[0])
+
+
+def test_invite_prints_only_the_join_string_on_standard_output(capsys: Capture) -> None:
+    invited = host("1", "h", Services=["a b"], Join="caserver-join-1/x", JoinToken="x", ExpirationTime=LATER)
+    with scripted_server() as server:
+        server.answers(json.dumps(invited))
+        assert main(["invite", "h", "-service=a b", f"-http-addr={server.address}"], {}) == 0
+
+    out, err = capsys.readouterr()
+    assert out == "caserver-join-1/x\n"
+    assert "works once, within 4h" in err
+    assert "caserver install -join-file=h.join '-service=a b' " in err
+    assert json.loads(server.asked[0].body)["HostName"] == "h"
+
+
+async def test_a_refusal_names_its_cause(capsys: Capture) -> None:
+    async with guarded() as world:
+        weak = await made_token(world, 'operator = "read"')
+        for line, token, cause in (
+            ("hosts", UNKNOWN, "Cannot read the list of hosts: the servers do not know your token\n"),
+            ("hosts", "", "no token was sent, and this needs the permission 'acl:read'\nTo send the management token"),
+            ("hosts", weak["SecretID"], f"your token ({weak['AccessorID'][:8]}) lacks the permission 'acl:read'\n"),
+            (f"tokens read {UNKNOWN}", MASTER, "it does not exist"),
+            ("acl host list", UNKNOWN, "list of hosts: Unexpected response code: 403 (ACL not found)\n"),
+        ):
+            assert cause in (await run(world, capsys, line, token=token, code=1))[1]
+
+
+def test_without_a_server_the_error_says_how_to_get_one(capsys: Capture) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        assert main(["roots", f"-http-addr={address}"], {}) == 1
+        with pytest.raises(ClientError) as raised:
+            Client(ClientSettings(address)).roots()
+
+    assert capsys.readouterr().err.startswith(f"No server answers at http://{address}: connection refused\nCheck that")
+    with styled({}, uses_names=True, is_released=False):  # a server may run at the default address of this machine
+        text = for_people(f"Error querying CA roots: {raised.value}\nRemedy".replace(address, "127.0.0.1:8500"))
+    assert text.startswith("No server answers at the default address")
+    assert "admin.env" in text
+    assert "caserver server -dev" in text
+
+
+def test_init_shows_short_names_only_on_a_terminal(tmp_path: Path, capsys: Capture) -> None:
+    assert main(["init", f"-out={tmp_path}/piped", "ca1=127.0.0.1"], {}) == 0
+    piped = capsys.readouterr().out
+    reader, writer = pty.openpty()
+    with os.fdopen(reader, "rb", buffering=0) as screen, os.fdopen(writer, "w") as terminal:
+        with redirect_stdout(terminal):
+            assert main(["init", f"-out={tmp_path}/shown", "ca1=127.0.0.1"], {}) == 0
+        print("END", file=terminal, flush=True)
+        shown = ""
+        while "END" not in shown:
+            shown += screen.read(4096).decode()
+
+    assert "caserver connect ca doctor" in piped
+    assert "caserver doctor" in shown
+    assert with_short_names(shown) == shown
