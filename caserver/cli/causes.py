@@ -88,7 +88,7 @@ _RULES = (
     # The answer
     (r"Unexpected response code: (\d+) \(\)", r"the server has answered with status \1"),
     (r"(?s)Unexpected response code: \d+ \((.*)\)", r"\1"),
-    (r"(?m): No cluster leader$", ": the cluster has no leader"),
+    (r"(?m)\bNo cluster leader$", "the cluster has no leader"),
     (
         r'(?m)^(Cannot (?:\w+ (?:token|policy) ".*"|clone token|read current token)): ACL not found$',
         r"\1: it does not exist, or the servers do not know your own token",

@@ -90,9 +90,11 @@ def _listing(document: Any) -> Listing:
         )
         for each in servers
     )
-    notes = []
+    notes, voters = [], [each for each in servers if each["Voter"]]
     if not any(each["Leader"] for each in servers):
         notes.append("The cluster has no leader, so the CA signs nothing. This list is the view of one server.")
+    elif 2 * sum(each["Health"] == "unreachable" for each in voters) >= len(voters):
+        notes.append("The leader reaches no majority of the servers, so the CA stops signing.")
     if any(each["Health"] != "ok" for each in servers):
         notes.append("For details and remedies, run `caserver doctor`.")
     empty = "This server has not joined a cluster yet. Find out why with: caserver doctor"
