@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime
 from math import ceil
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,6 +15,7 @@ from caserver.cli.out_files import is_stream, output_file
 from caserver.cli.output import as_json, complain, emit, format_flag, table
 from caserver.cli.results import show_data
 from caserver.cli.style import is_released
+from caserver.cli.waiting import local_time
 from caserver.common.text.text_files import NotAPath
 from caserver.errors import InvalidArchive
 from caserver.server.node.unpacking import BLOCK, META, open_snapshot
@@ -33,7 +33,7 @@ def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
     from caserver.server.node.archive import read_meta  # noqa: PLC0415 - loads the certificate library
 
     is_named = parsed.arguments or is_released()
-    target = _file(parsed) if is_named else Path(f"caserver-{datetime.now(UTC):%Y%m%d-%H%M%S}.snap")
+    target = _file(parsed) if is_named else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
     try:
         with output_file(target, lambda former: _is_same_kind(former, meta)) as file:
             answer = API(parsed, environ).call("Error saving snapshot", "GET", "/v1/snapshot", into=file)
