@@ -23,7 +23,7 @@ _INDEX = "README"  # the list of pages, which GitHub shows for the directory, to
 _PAGES = Path(__file__).parents[1] / "docs"
 SHIPPED = _PAGES.with_name("shipped")  # in the repository, links to deploy/ and configs/
 _CODE = re.compile(r"^( *```.*?^ *```)$", re.MULTILINE | re.DOTALL)
-_COMMENT = re.compile(r"^<!--.*-->$", re.MULTILINE)  # marks a generated table
+_COMMENT = re.compile(r"^<!--.*-->\n", re.MULTILINE)  # marks a generated table
 _ITEM = re.compile(r"^(?=\* |\d+\. )", re.MULTILINE)
 _LINK = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
 _CELL_END = re.compile(r"(?<!\\)\|")
@@ -31,7 +31,8 @@ _CELL_END = re.compile(r"(?<!\\)\|")
 # Pages of earlier releases, and the pages that now have their subjects.
 FORMER = {
     "operations": {
-        "health": "doctor, the codes of /v1/status/ready, cleanups, clocks, the page for browsers",
+        "health": "doctor, the codes of /v1/status/ready, cleanups, clocks",
+        "page": "the page for browsers",
         "rotate": "rotate the root",
         "roots": "chains, holders that are behind, what expires, denied services",
         "cluster": "restarts",

@@ -41,7 +41,8 @@ from caserver.client.model.step import (
 from caserver.client.reports import Reporter
 from caserver.client.servers import Servers, is_outage
 from caserver.common.backoff import Backoff
-from caserver.common.environment import Clock, Entropy, PrivateKey
+from caserver.common.environment import Clock, Entropy
+from caserver.common.key_types import PrivateKey
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable
 from caserver.common.text.values import is_spiffe_id

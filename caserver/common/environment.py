@@ -20,15 +20,9 @@ from typing import Any, Protocol, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-T = TypeVar("T")
-PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+from caserver.common.key_types import CURVES, PrivateKey
 
-CURVES: dict[int, ec.EllipticCurve] = {
-    224: ec.SECP224R1(),
-    256: ec.SECP256R1(),
-    384: ec.SECP384R1(),
-    521: ec.SECP521R1(),
-}
+T = TypeVar("T")
 
 
 class Clock(Protocol):

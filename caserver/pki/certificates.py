@@ -23,7 +23,7 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 from msgspec import Struct
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, ProviderRefused

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta
-
-from msgspec import Struct
-
-from caserver.pki.spiffe import PORTABLE_NAME
+from typing import Any, NamedTuple
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
+
+PORTABLE_NAME = re.compile(r"[A-Za-z0-9._-]+")  # SPIFFE-ID 2.2; Consul allows more
 
 _NAMES_SHOWN = 5
 
 
-class Check(Struct, frozen=True, rename="pascal"):
+class Check(NamedTuple):
     """Result of one check."""
 
     name: str
@@ -22,6 +22,14 @@ class Check(Struct, frozen=True, rename="pascal"):
     remedy: str = ""  # what to do; empty if nothing is wrong
     fails_at: datetime | None = None  # when the problem makes something fail; it may be past
     is_warning: bool = False  # the problem concerns only some programs, and fails no check
+
+
+def as_documents(checks: Iterable[Check]) -> Any:
+    """Return checks as JSON values."""
+    from msgspec import to_builtins  # noqa: PLC0415 - loads slowly
+
+    members = ("Name", "Result", "Remedy", "FailsAt", "IsWarning")
+    return to_builtins([dict(zip(members, each, strict=True)) for each in checks])
 
 
 def check_clock(here: datetime, server: datetime) -> Check:

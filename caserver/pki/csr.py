@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import SignatureAlgorithmOID
 from msgspec import Struct
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.common.text import forms, pem
 from caserver.errors import InvalidCSR
 from caserver.pki import keys

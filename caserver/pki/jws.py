@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key, lo
 from msgspec import Struct
 from msgspec.json import encode
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.common.text import pem, untrusted_json
 from caserver.common.text.quoting import first_few, printable
 from caserver.pki.certificates import read_first

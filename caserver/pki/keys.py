@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from caserver.common.environment import CURVES, PrivateKey
+from caserver.common.key_types import CURVES, PrivateKey
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig

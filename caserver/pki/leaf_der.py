@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.former import keep_names
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate

@@ -14,7 +14,7 @@ from datetime import datetime
 
 from cryptography import x509
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.common.text.fields import Fault
 from caserver.common.text.forms import WrongForm
 from caserver.errors import InvalidConfig

@@ -22,7 +22,6 @@ from caserver.pki.dns_names import is_dns_name
 NAMESPACE = "default"
 MAX_URI_BYTES = 2048  # SPIFFE-ID 2.3: the longest ID that implementations may create
 MAX_SERVICE_BYTES = 1024  # percent-encoded; leaves room for trust domain and datacenter within MAX_URI_BYTES
-PORTABLE_NAME = re.compile(r"[A-Za-z0-9._-]+")  # SPIFFE-ID 2.2; Consul allows more
 
 _CLUSTER_ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _SERVICE_PATH = re.compile(r"/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")

@@ -32,7 +32,8 @@ from caserver.client.model.chains import Anchors, shortened
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
 from caserver.common.backoff import Backoff
-from caserver.common.environment import PrivateKey, SystemClock, SystemEntropy
+from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.common.key_types import PrivateKey
 from caserver.host.workload import commands, process
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr

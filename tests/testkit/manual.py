@@ -23,7 +23,7 @@ _COMMAND = re.compile(
 )
 _VARYING = {
     "UUID": r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}",
-    "TIME": r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z| \+0000 UTC| UTC)?)?|\b\d\d:\d\d:\d\d(?![:\w])",
+    "TIME": r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z| \+0000 UTC| UTC)?)?|(?<![:\w])\d\d:\d\d:\d\d(?![:\w])",
     "ID": r"\b(?:[0-9a-fA-F]{2}:){2,}[0-9a-fA-F]{2}\b|\b[0-9a-f]{8,}\b",
     "ADDRESS": r"\b\d+\.\d+\.\d+\.\d+(?::\d+)?",
     "DURATION": r"\b\d+(?:\.\d+)? ?(?:ms|[ydhms])(?: ?\d+(?:\.\d+)?[dhms])*\b|\b\d+ (?:second|minute|hour|day)s?\b",

@@ -72,6 +72,7 @@ ROOMS = {
         "net",
         "backoff",
         "environment",
+        "key_types",
         "text",
     ),
 }

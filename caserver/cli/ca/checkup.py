@@ -7,9 +7,6 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
-from msgspec.json import decode
-from msgspec.structs import replace
-
 from caserver.cli.api import API
 from caserver.cli.ca.holders import SETTLE
 from caserver.cli.ca.issuer_check import check_issuer
@@ -65,6 +62,9 @@ class Checkup:
 
     def bundle(self) -> TrustBundle:
         """Return the roots for the checks of certificates. This loads the certificate library, which is slow."""
+        from msgspec.json import decode  # noqa: PLC0415
+        from msgspec.structs import replace  # noqa: PLC0415
+
         from caserver.pki.diagnosis import TrustBundle  # noqa: PLC0415
 
         bundle = decode(self.roots.body, type=TrustBundle)

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from msgspec import to_builtins
 from msgspec.structs import replace
 
 from caserver.cli.api import API, api_flags
@@ -20,7 +19,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Usage
 from caserver.cli.output import counted, format_flag, left, show, with_short_remedies
 from caserver.cli.style import is_released
 from caserver.common.text.fields import Secret
-from caserver.pki.checks import Check
+from caserver.pki.checks import Check, as_documents
 
 if TYPE_CHECKING:
     from caserver.client.probe import Probe
@@ -153,7 +152,7 @@ def _connect(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> tupl
 def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
     """Print the checks and return the exit code."""
     healthy = not any(each.remedy and not each.is_warning for each in checks)
-    document = {"Healthy": healthy, "Checks": with_short_remedies(to_builtins(checks))}
+    document = {"Healthy": healthy, "Checks": with_short_remedies(as_documents(checks))}
     show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks) + _verdict(checks))
     return 0 if healthy else 1
 

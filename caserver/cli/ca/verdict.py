@@ -13,8 +13,6 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 
-from msgspec import to_builtins
-
 from caserver.cli.api import API
 from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label, status_of
 from caserver.cli.colour import Colour, padded, paint
@@ -24,7 +22,7 @@ from caserver.cli.progress import size_of
 from caserver.cli.style import respelled
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
-from caserver.pki.checks import Check
+from caserver.pki.checks import Check, as_documents
 
 EXIT_CODES = {"healthy": 0, "warning": 0, "problem": 1, "unknown": 2}
 _COLOURS = {"healthy": Colour.GOOD, "warning": Colour.WARNING, "problem": Colour.BAD, "unknown": Colour.WARNING}
@@ -103,7 +101,7 @@ class Verdict:
         """Return the verdict as JSON, followed by the members of ``/v1/connect/ca/status``."""
         return {
             "Verdict": self.word,
-            "Checks": with_short_remedies(to_builtins(self._findings)),
+            "Checks": with_short_remedies(as_documents(self._findings)),
             "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in self._unread.items()],
             "Next": respelled(self._next(), sys.stdout),
             **with_short_remedies(self._status),

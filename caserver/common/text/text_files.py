@@ -1,5 +1,8 @@
 """Read text files as editors, shells and other programs save them.
 
+UTF-8, UTF-16 and UTF-32 work, with any line ends and with a byte order mark. In a PEM file, text outside the blocks is
+ignored, and so is a block in a comment. A key and its certificates may share a file.
+
 People also give a secret in place of the path of its file. ``checked_path`` refuses that, and never repeats the value.
 """
 

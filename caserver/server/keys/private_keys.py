@@ -12,7 +12,8 @@ from typing import NoReturn, Self, cast
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from caserver.common.environment import Entropy, PrivateKey
+from caserver.common.environment import Entropy
+from caserver.common.key_types import PrivateKey
 from caserver.common.text import pem
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.pki.keys import PublicKey, encode_pem, load_private_key, pkcs8_pem

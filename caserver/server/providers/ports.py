@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 
 from msgspec import Struct, field
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LeafTemplate
 from caserver.server.keys.private_keys import SignOnlyKey

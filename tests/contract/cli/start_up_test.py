@@ -31,6 +31,19 @@ def test_small_commands_load_nothing_heavy(words: list[str]) -> None:
     assert not loaded & HEAVY
 
 
+@pytest.mark.parametrize("name", ["status", "roots", "hosts", "rotate"])
+def test_a_daily_command_over_https_loads_no_slow_library_and_no_other_command(name: str) -> None:
+    code = "import sys; from caserver.cli import main; main(sys.argv[1:], {}); print(*sys.modules)"
+    words = [name, "-http-addr=https://127.0.0.1:1"]
+
+    loaded = set(
+        subprocess.run([sys.executable, "-c", code, *words], capture_output=True, text=True, check=True).stdout.split()
+    )
+
+    assert "caserver.pki.tls" in loaded
+    assert not loaded & {*HEAVY, "asyncio", "msgspec", "caserver.cli.init", "caserver.cli.agent"}
+
+
 def test_a_single_server_loads_no_library_for_peers_vault_or_clients() -> None:
     code = "import sys, caserver.cli; from caserver.server.daemon import daemon; print(*sys.modules)"
 

@@ -26,6 +26,7 @@ def test_a_test_compares_each_shown_output(link):
         ("Root 4f:1c:09:aa  expires in 9y 364d", "Root 00:1d:b9:3a expires in 10y 0d\n", True),
         ("ca1  10.0.0.1:8300  2026-01-02T03:04:05Z", "ca3 127.0.0.1:41234 2031-12-12T23:59:01Z", True),
         ("first\n...\nlast ...", "first\n\nsecond\nthird\nlast line", True),
+        ("Root 4f:1c:09:aa", "Root 47:99:26:54", True),
         ("first", "first\nsecond", False),
         ("second\n...", "first\nsecond", False),
         ("3 of 3 services", "2 of 3 services", False),

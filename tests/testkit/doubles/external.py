@@ -14,7 +14,8 @@ from functools import cache
 
 from cryptography import x509
 
-from caserver.common.environment import Clock, PrivateKey
+from caserver.common.environment import Clock
+from caserver.common.key_types import PrivateKey
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr

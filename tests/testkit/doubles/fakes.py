@@ -19,7 +19,8 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
-from caserver.common.environment import CURVES, Clock, PrivateKey, release
+from caserver.common.environment import Clock, release
+from caserver.common.key_types import CURVES, PrivateKey
 from caserver.errors import CaserverError, NotLeader
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release

@@ -15,7 +15,8 @@ from functools import partial
 from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec import Struct
 
-from caserver.common.environment import Clock, Entropy, PrivateKey, Workers
+from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.key_types import PrivateKey
 from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name

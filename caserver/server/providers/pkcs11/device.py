@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
-from caserver.common.environment import PrivateKey
+from caserver.common.key_types import PrivateKey
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import PublicKey
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign

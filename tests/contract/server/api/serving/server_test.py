@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from caserver import errors
-from caserver.common.environment import CURVES
+from caserver.common.key_types import CURVES
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import sec1_pem
 from caserver.pki.spiffe import ServiceID
