@@ -6,7 +6,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -44,6 +44,7 @@ from caserver.server.config.interfaces import local_interfaces
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
 
 if TYPE_CHECKING:
+    from caserver.common.join_string import JoinString
     from caserver.host.workload.settings import Settings
     from caserver.server.config.agent_config import AgentConfig
 
@@ -54,7 +55,12 @@ _HIDDEN = ("/root", "/home", "/run/user", *_PRIVATE)  # from a server
 _SYSTEMD_MIN = 247  # the version of systemd that brought ProtectProc=
 _NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
 _HOST = (
-    Flag("join-file", "File with the join string. Only the first run needs it.", placeholder="path", kind=Kind.READ),
+    Flag(
+        "join-file",
+        "File with the join string, or - for standard input. Only the first run needs it.",
+        placeholder="path",
+        kind=Kind.READ,
+    ),
     Flag(
         "ca-file",
         "CA of the servers, if they have your own HTTPS certificates. It is copied.",
@@ -71,14 +77,29 @@ _HOST = (
     ),
     Flag(
         "socket",
-        "Socket for the SPIFFE Workload API and Envoy's SDS, for root.",
+        "Socket for the SPIFFE Workload API and Envoy's SDS. Only root and the user of -user can open it.",
         placeholder="path",
         key="socket",
         kind=Kind.SOCKET,
     ),
+    Flag(
+        "user",
+        "User that owns the files and the socket, such as postgres. The default is root.",
+        placeholder="name",
+        key="user",
+        kind=Kind.WORD,
+    ),
+    Flag(
+        "reload",
+        "Unit of systemd to reload after each change of the files, such as nginx. A unit that cannot reload is "
+        "restarted. Use it in place of -exec.",
+        placeholder="unit",
+        kind=Kind.WORD,
+    ),
     *EXEC_FLAGS,
 )
 _PLACES = frozenset({"directory", "socket"})
+_STANDARD_INPUT = "standard input"
 
 
 def _backup_in(folder: Path) -> Path | None:
@@ -294,16 +315,16 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     """Join, add a service to the workload agent, and start it."""
     _refuse_control_characters(parsed)
     service, block = parsed.text("service"), _workload_block(parsed)
-    join_file = Path(parsed.text("join-file")).absolute() if parsed.text("join-file") else None
     machine.require(*_PRIVATE)
-    servers = _servers_to_join(machine, join_file)
+    invitation = _invitation(machine, parsed.text("join-file"))
     text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
     service = service_name(service)  # it may be a SPIFFE ID
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
         _plan_write_access(machine, service, key, block[key])
     machine.edit(WORKLOAD, text)
-    joined = join_file is not None and _join(machine, join_file, servers, settings)
+    _require_unit(machine, parsed.text("reload"))
+    joined = invitation is not None and _join(machine, *invitation, settings)
     plan_proxy(machine, settings.access.client.proxy)
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run:
@@ -319,19 +340,40 @@ def _refuse_control_characters(parsed: Parsed) -> None:
 def _workload_block(parsed: Parsed) -> dict[str, str]:
     """Return the settings of the service for workload.hcl, with absolute paths."""
     block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
+    if unit := parsed.text("reload"):
+        if "exec" in block:
+            raise UsageError("give either -reload or -exec")
+        if not re.fullmatch(r"\w[\w@:.-]*", unit, re.ASCII):
+            raise UsageError(f'-reload: "{unit}" is not the name of a unit; give one such as nginx, or use -exec')
+        block["exec"] = f"systemctl try-reload-or-restart {unit}"
     return block | {key: str(Path(value).absolute()) for key, value in block.items() if key in _PLACES}
 
 
-def _servers_to_join(machine: Machine, join_file: Path | None) -> Sequence[str]:
-    """Return the servers in the join string. Only a dry run, or a host that has joined, needs no such string."""
+def _invitation(machine: Machine, join_file: str) -> tuple[JoinString, str] | None:
+    """Return the join string, and its source for messages. Only a dry run, or a host that has joined, needs no string."""
     from caserver.client.join_file import read_join  # noqa: PLC0415 - loads the certificate library
+    from caserver.common.join_string import parse_join  # noqa: PLC0415
     from caserver.host.workload.joining import has_joined  # noqa: PLC0415
 
-    if join_file is not None:
-        return read_join(join_file).servers
+    if join_file == "-":
+        try:
+            return parse_join(read_text(None, may_be_empty=True)), _STANDARD_INPUT
+        except ValueError as exc:
+            raise CommandFailed(f"{_STANDARD_INPUT} {exc}; send it the output of `caserver invite`") from None
+    if join_file:
+        path = Path(join_file).absolute()
+        return read_join(path), str(path)
     if not (machine.dry_run or has_joined(machine.at(STATE))):
         raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
-    return ()
+    return None
+
+
+def _require_unit(machine: Machine, unit: str) -> None:
+    """Refuse a mistyped -reload before the join string is used up. The program would never get its new files."""
+    if unit and not machine.dry_run and machine.execute(["systemctl", "cat", unit])[0]:
+        raise CommandFailed(
+            f'-reload: this machine has no unit "{unit}"; correct the name, or install the program first'
+        )
 
 
 def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> None:
@@ -348,17 +390,18 @@ def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> N
     )
 
 
-def _join(machine: Machine, join_file: Path, servers: Sequence[str], settings: Settings) -> bool:
+def _join(machine: Machine, given: JoinString, source: str, settings: Settings) -> bool:
     """Join now, unless this is a dry run or the string was used here; return whether the host has a new key."""
-    from caserver.host.workload.joining import former_host, join  # noqa: PLC0415 - loads the certificate library
+    from caserver.host.workload.joining import former_host, join_with  # noqa: PLC0415 - loads the certificate library
 
     if machine.dry_run:
-        say(f"Would join at {', '.join(servers)}, unless this string was used here, and write {STATE}")
+        say(f"Would join at {', '.join(given.servers)}, unless this string was used here, and write {STATE}")
         return False
-    if join(join_file, machine.at(STATE), settings) is None:
+    if join_with(given, source, machine.at(STATE), settings) is None:
         return False
     hint = former_host(machine.at(STATE))
-    say(f"Joined. You can delete {join_file}." + (f"\nNote: {hint}" if hint else ""))
+    advice = "" if source == _STANDARD_INPUT else f" You can delete {source}."
+    say(f"Joined.{advice}" + (f"\nNote: {hint}" if hint else ""))
     return True
 
 
@@ -401,11 +444,11 @@ COMMANDS = (
         f"{BACKUPS} and {LOGS} with its rotation. If all servers run then, it waits for their first election. If the "
         "settings name an HSM, it lets the unit reach that.\n\n"
         f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
-        "it once for each service of the host. A new join token replaces the former one, so it must name all of them.\n\n"
+        "it once for each service of the host. A new join string replaces the former one, so it must name all of them.\n\n"
         "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
         f"It never restarts a running server. After an upgrade or `caserver uninstall`, FOLDER may be {SETTINGS}.",
         example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
-        "-exec='systemctl try-reload-or-restart nginx'",
+        "-reload=nginx",
         flags=(*options(DRY_RUN, _NO_START), ("For the workload agent", _HOST)),
         run=_install,
     ),

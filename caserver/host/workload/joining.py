@@ -70,10 +70,17 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
     stays with its trust domain, unless ``wanted`` names the new one. ClientError if the join fails; it can be repeated.
     """
-    given, before = read_join(join_file), _read(state_dir, repair=True)
+    return join_with(read_join(join_file), str(join_file), state_dir, wanted, runtime)
+
+
+def join_with(
+    given: JoinString, source: str, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM
+) -> Answer | None:
+    """Like ``join``, for a string that was read already. ``source`` names its origin in errors."""
+    before = _read(state_dir, repair=True)
     if before is not None and given.host in before.hosts:
         return None
-    _require_all_services(join_file, given, wanted)
+    _require_all_services(source, given, wanted)
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(wanted.access.client, token=None, https=True, verify=True)
     known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
@@ -83,9 +90,9 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
         with closing(ca):
             roots = ca.roots()
             trust_domain = _trust_domain(roots)
-            _refuse_other_trust_domain(join_file, trust_domain, wanted, before)
-            _refuse_namesake(join_file, wanted.state_path, roots)
-            key, answer = _send(ca, given, join_file, state_dir, roots)
+            _refuse_other_trust_domain(source, trust_domain, wanted, before)
+            _refuse_namesake(source, wanted.state_path, roots)
+            key, answer = _send(ca, given, source, state_dir, roots)
         pems = ca.authorities.pems if given.fingerprints else ()
         if pems:
             ca.authorities.warn_of_others(settings)
@@ -97,24 +104,22 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
     return answer
 
 
-def _require_all_services(join_file: Path, given: JoinString, wanted: Settings) -> None:
+def _require_all_services(source: str, given: JoinString, wanted: Settings) -> None:
     """Refuse a join string that lacks a service of this host. It replaces the former one, so that service would lose its leaves."""
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
         remedy = (
             f"name all services of this host: caserver acl join-token create -service={' -service='.join(services)}"
         )
-        raise ClientError(
-            f"{join_file} does not allow {', '.join(missing)}, and it would replace any former one", remedy
-        )
+        raise ClientError(f"{source} does not allow {', '.join(missing)}, and it would replace any former one", remedy)
 
 
-def _refuse_other_trust_domain(join_file: Path, found: str, wanted: Settings, before: _Joined | None) -> None:
+def _refuse_other_trust_domain(source: str, found: str, wanted: Settings, before: _Joined | None) -> None:
     """Keep a wrong file from moving this host to another cluster. Only the setting ``trust_domain`` allows a move."""
     expected = wanted.trust_domain or (before.trust_domain if before else found)
     if found != expected:
         remedy = f'check the file; to move this host, set trust_domain = "{found}"'
-        raise ClientError(f"{join_file} is for the trust domain {found}, not for {expected}", remedy)
+        raise ClientError(f"{source} is for the trust domain {found}, not for {expected}", remedy)
 
 
 def _record(state_dir: Path, joined: _Joined, key: StoredKey, own_id: str | None) -> None:
@@ -215,7 +220,7 @@ def _trust_domain(roots: Answer) -> str:
         raise ClientError("the server answered something else than roots; is it a caserver?") from exc
 
 
-def _refuse_namesake(join_file: Path, state_file: Path, roots: Answer) -> None:
+def _refuse_namesake(source: str, state_file: Path, roots: Answer) -> None:
     """Keep the key and the servers of this host if the agent would refuse the new CA."""
     ours, found = read_state(state_file).trust, _trust_domain(roots)
     if (
@@ -226,10 +231,10 @@ def _refuse_namesake(join_file: Path, state_file: Path, roots: Answer) -> None:
         remedy = (
             f"check the file; to move this host, stop the agent, and delete {state_file} and the files of its services"
         )
-        raise ClientError(f"{join_file} is for another CA with the same trust domain {found}", remedy)
+        raise ClientError(f"{source} is for another CA with the same trust domain {found}", remedy)
 
 
-def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, roots: Answer) -> Joined:
+def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: Answer) -> Joined:
     """Return the key that the servers have accepted for the join string, and their answer."""
     proofs, is_new = Proofs(partial(ca.call, anonymous=True), ca.runtime.clock), not state_dir.exists()
     key_file, secret = state_dir / KEY_FILE, given.secret.reveal()
@@ -254,7 +259,7 @@ def _send(ca: Servers, given: JoinString, join_file: Path, state_dir: Path, root
     fate = expired if theirs >= given.expires_at else "was used by another host, or deleted"
     if proofs.clocks:
         raise ClocksDiffer(
-            f"the join string in {join_file} was refused, and {proofs.clocks}",
+            f"the join string in {source} was refused, and {proofs.clocks}",
             f"set the wrong clock right; if that does not help, {NEW_ONE}",
         )
-    raise ClientError(f"the join string in {join_file} {fate}", NEW_ONE)
+    raise ClientError(f"the join string in {source} {fate}", NEW_ONE)

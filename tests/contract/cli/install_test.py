@@ -1,5 +1,6 @@
 """``caserver install`` on a directory that stands for a machine, with a model of its users and its systemd."""
 
+import io
 import re
 import shutil
 import stat
@@ -60,6 +61,8 @@ class System:
             case ["chown", owner, path]:
                 works = Path(path).exists() and owner.partition(":")[2] in self.names["group"]
                 self.owners[Path(path).stat().st_ino] = owner
+            case ["systemctl", "cat", unit]:
+                works = unit == "nginx"
             case ["journalctl", *_]:
                 return 0, "address in use"
             case ["systemctl", verb, *_]:
@@ -388,8 +391,13 @@ def test_further_services_are_added_and_none_is_replaced(system, join_flag):
         (["-service=web", "-out=/srv/a\nUser=x"], "control character"),
         ([*WEB, "-exec=true && true"], "needs a shell"),
         ([*WEB, "-join-file="], "has not joined"),
+        ([*WEB, "-user=no-such-user"], "not a user of this machine"),
+        ([*WEB, "-reload=nginx", "-exec=true"], "either -reload or -exec"),
+        ([*WEB, "-reload=nginx -s reload"], "not the name of a unit"),
+        ([*WEB, "-reload=ngnix"], 'no unit "ngnix"'),
     ],
 )
+@pytest.mark.usefixtures("programs_of_examples")
 def test_bad_flags_do_not_use_up_the_join_string(words, message, system, join_flag):
     flag, before = join_flag(), system.files()
 
@@ -398,6 +406,26 @@ def test_bad_flags_do_not_use_up_the_join_string(words, message, system, join_fl
 
     assert system.files() == before
     system.workload(flag, *WEB)
+
+
+@pytest.mark.usefixtures("programs_of_examples")
+def test_a_host_joins_with_the_piped_output_of_invite(system, admin, monkeypatch, capsys):
+    def install(piped):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(piped.encode())))
+        system.workload("-join-file=-", *WEB, "-user=root", "-reload=nginx")
+
+    with pytest.raises(CommandFailed, match="standard input has no join string"):
+        install("")  # invite has failed
+    assert main(["invite", "-service=web"], admin) == 0
+
+    install(capsys.readouterr().out)
+
+    assert "Joined.\n" in capsys.readouterr().out
+    assert read(system.root / WORKLOAD).values["workload"]["web"] == {
+        "directory": "/run/caserver/web",
+        "user": "root",
+        "exec": "systemctl try-reload-or-restart nginx",
+    }
 
 
 def test_a_used_join_string_leaves_nothing(system, join_flag, tmp_path):
