@@ -1,8 +1,10 @@
-"""The commands of the guides, typed on four hosts with systemd. They get a wheel, or the .deb in ``TEST_PACKAGE``."""
+"""The guides, typed in the order of the manual on the same hosts with systemd.
+
+The hosts get a wheel, or the .deb in ``TEST_PACKAGE``.
+"""
 
 from __future__ import annotations
 
-import importlib.metadata
 import os
 import re
 import shutil
@@ -13,27 +15,23 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.manual import blocks, section
-from tests.testkit.processes import hosts, netns
+from tests.testkit.manual import all_compared, blocks, section, steps
+from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import ROOT, wait_for
 from tests.testkit.processes.hosts import Host
+from tests.testkit.processes.reader import PYTHON, Reader, copy_packages, is_refusal
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = pytest.mark.timeout(900)
 
 SERVERS = ("ca1", "ca2", "ca3")
-# A command may go on in a here-document, or after a backslash.
-TYPED = re.compile(r"^(\w+)# (.*<<'END'\n(?s:.*?)\nEND|(?:.*\\\n)*.*)$", re.MULTILINE)
-STEPS = TYPED.findall(
-    section("guides/production.md#start-the-cluster")
-    + section("guides/production.md#check")
-    + section("guides/services.md#join-the-host")
-    + section("guides/services.md#check"),
-)
-CURL = STEPS[-1][1]
+MACHINES = (*SERVERS, "web", "shop", "pay", "db", "admin", "eu")  # in the order of their addresses
+CLUSTER = ("guides/production.md#start-the-cluster", "guides/production.md#check")
+SERVICES = ("guides/services.md#join-the-host", "guides/services.md#check")
+APPLICATIONS = tuple(f"guides/applications.md#{each}" for each in ("join-the-host", "configure-the-program", "check"))
+MANY_HOSTS = "guides/services.md#join-many-hosts"
 DOCTOR = "caserver connect ca doctor"
 BUILD = "import sys; from setuptools import build_meta; build_meta.build_wheel(sys.argv[1])"
-PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
-PACKAGE = os.environ.get("TEST_PACKAGE")  # from scripts/package-trial
+PACKAGE = os.environ.get("TEST_PACKAGE")  # from scripts/package-trial, whose hosts have neither Python nor PostgreSQL
 
 Site = dict[str, Host]
 
@@ -54,22 +52,11 @@ def install_wheel(site: Site, source: Path) -> None:
     subprocess.run([sys.executable, "-c", BUILD, "dist"], cwd=source, check=True, capture_output=True)
     shutil.copy(*source.glob("dist/*.whl"), first.path("/tmp"))  # noqa: S108 - of the host
     first.run(create)
-    packages = first.path(f"/opt/caserver/lib/{PYTHON}/site-packages")
-    for name in re.findall(r"^([\w.-]+)==", (ROOT / "requirements.lock").read_text(), re.MULTILINE):
-        for file in importlib.metadata.files(name):
-            if ".." not in file.parts and file.locate().exists():
-                (packages / file).parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy2(file.locate(), packages / file)
+    locked = re.findall(r"^([\w.-]+)==", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
+    copy_packages(locked, first.path(f"/opt/caserver/lib/{PYTHON}/site-packages"))
     first.run("chmod -R a+rX /opt/caserver; /opt/caserver/bin/pip install --no-index /tmp/*.whl")
     for host in site.values():
         host.run(link)
-
-
-def copy(site: Site, sender: Host, command: str) -> None:
-    """Do what scp does; the hosts have no SSH."""
-    *_, name, address = command.split()
-    (receiver,) = (host for host in site.values() if f"{host.address}:" == address)
-    subprocess.run(["cp", "-a", sender.path(f"/root/{name}"), receiver.path("/root")], check=True)
 
 
 def wait_until_healthy(host: Host) -> None:
@@ -83,13 +70,6 @@ def wait_until_healthy(host: Host) -> None:
     wait_for("a doctor without a warning", is_healthy, within=90)
 
 
-def served(web: Host) -> str:
-    """Return the leaf that nginx presents."""
-    resolve = "files=$(readlink -f /run/caserver/web/current)"  # otherwise key and leaf may be of two versions
-    client = "openssl s_client -connect localhost:8443 -cert $files/cert.pem -key $files/key.pem"
-    return web.run(f"{CURL} -s -o /dev/null; {resolve}; {client} 2> /dev/null | openssl x509 -noout -serial")
-
-
 def require_python_of_the_system() -> None:
     if Path("/usr/bin/python3").resolve().name != PYTHON:
         pytest.skip(f"/usr/bin/python3 is not {PYTHON}, so it cannot use the packages of this environment")
@@ -98,146 +78,248 @@ def require_python_of_the_system() -> None:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
+    """Follow the first two guides on installed machines."""
     if (reason := hosts.unavailable()) is not None:
         pytest.skip(reason)
     if not PACKAGE:
         require_python_of_the_system()
     directory = tmp_path_factory.mktemp("production")
-    with hosts.booted(directory / "hosts", (*SERVERS, "web")) as site:
+    with hosts.booted(directory / "hosts", MACHINES) as site:
         install_deb(site) if PACKAGE else install_wheel(site, directory / "source")
         site["web"].run("systemctl enable --now nginx")
-        for name, printed in STEPS:
-            command = printed.replace("10.0.0.", f"{netns.PREFIX}.")
-            if command.startswith("scp "):
-                copy(site, site[name], command)
-            elif command == DOCTOR:
-                assert "FAIL" not in site[name].run(command)  # install has waited for the first election
-                wait_until_healthy(site[name])
-            else:
-                site[name].run(command)
-        yield site
+        reader = Reader({**site, "billing": site["eu"], "ca4": site["shop"]})
+        reader.follow(CLUSTER[0])
+        assert "FAIL" not in site["admin"].run(f". cluster/admin.env; {DOCTOR}")  # install has waited for the election
+        reader.follow(CLUSTER[1], *SERVICES)
+        yield reader
 
 
-def test_the_guides_need_at_most_ten_commands_beside_copies_and_edit_no_file_of_caserver() -> None:
-    commands = [command for _, command in STEPS if not command.startswith("scp ")]
-
-    assert len(commands) <= 10
-    # Only the copies of the folders are free, so that of the join file counts. nginx serves before curl asks it.
-    assert len([command for _, command in STEPS[:-1] if not command.startswith("scp -rp cluster/")]) <= 10
-    assert all(re.match(r"caserver |\. |curl |cat > /etc/nginx/", command) for command in commands)
+@pytest.fixture
+def site(reader: Reader) -> Site:
+    return dict(reader.machines)
 
 
-def test_nginx_serves_only_clients_of_the_mesh(site: Site) -> None:
-    assert "200 OK" in site["web"].run(CURL)
-    assert "No required SSL certificate" in site["web"].run(CURL.partition("--cert")[0] + "--no-fail")
+@pytest.mark.quick
+def test_three_servers_and_four_hosts_need_at_most_thirty_lines() -> None:
+    typed = [step for link in (*CLUSTER, *SERVICES, MANY_HOSTS, *APPLICATIONS) for step in steps(link)]
+    written = [step for name in ("production", "services", "applications") for step in steps(f"guides/{name}.md")]
+
+    assert written == [*typed, *steps("guides/applications.md#other-programs")]
+    assert len(typed) <= 30
+    assert [step for step in typed if re.search(r";|&&|\|\||<<", step)] == []
+    assert {step.machine for step in typed} == {*MACHINES} - {"eu"}
+    assert [step.split()[0] for step in typed if is_refusal(step)] == ["curl", "psql"]
 
 
-def test_the_doctor_has_no_warning(site: Site) -> None:
-    report = site["ca1"].run(DOCTOR)
+def test_after_each_guide_the_right_peers_get_in_and_the_wrong_ones_do_not(reader: Reader) -> None:
+    for guide in (*(() if PACKAGE else (applications, socket, jwt)), federation, backup, restore, stolen_host):
+        guide(reader)
+        reader.check_peers()
 
-    assert "3 connected" in report
-    assert {line.split()[0] for line in report.splitlines()} == {"OK"}
+    all_compared("guides/production.md")
+    all_compared("guides/services.md")
+    if not PACKAGE:
+        all_compared("guides/applications.md")
+        all_compared("guides/socket.md")
+        all_compared("guides/jwt.md")
+    all_compared("guides/federation.md")
+    all_compared("guides/backup.md")
+    all_compared("guides/restore.md")
+    all_compared("runbooks/stolen-host.md")
 
 
-def test_a_second_install_changes_nothing(site: Site) -> None:
+def applications(reader: Reader) -> None:
+    db = reader.machines["db"]
+    if not shutil.which("pg_createcluster"):
+        pytest.skip("needs the Debian package postgresql")
+    for unit in ("postgresql.service", "postgresql@.service"):
+        shutil.copy(f"/usr/lib/systemd/system/{unit}", db.path("/usr/lib/systemd/system"))
+    db.run(  # as the package does
+        "rm -rf /etc/postgresql/*; install -d -o postgres /var/lib/postgresql /var/log/postgresql; "
+        "pg_createcluster 15 main -- --no-sync; systemctl enable --now postgresql postgresql@15-main"
+    )
+    reader.follow(*APPLICATIONS)
+
+
+def socket(reader: Reader) -> None:
+    reader.follow(*(f"guides/socket.md#{each}" for each in ("add-the-socket", "use-it-from-a-program", "check")))
+
+
+def jwt(reader: Reader) -> None:
+    reader.follow(*(f"guides/jwt.md#{each}" for each in ("turn-it-on", "fetch-and-verify-a-token", "check")))
+
+
+def federation(reader: Reader) -> None:
+    """One machine is the partner's server, admin shell and host."""
+    guide, eu, web = "guides/federation.md", reader.machines["eu"], reader.machines["web"]
+    (flags,) = re.findall(r"created with `(.+?)`", section(f"{guide}#what-you-need"))
+    eu.run(f"caserver init {flags} -out=cluster ca1={eu.address}; caserver install cluster/ca1; . cluster/admin.env")
+    eu.run(
+        "caserver invite -service=billing | caserver install -join-file=- -service=billing -out=/run/caserver/billing"
+    )
+    strings, additions = blocks(f"{guide}#exchange-the-strings")
+    for step in strings:
+        reader.type(step)
+    reader.attempt("admin", f"scp us.partner {eu.address}:")
+    reader.attempt("admin", f"scp {eu.address}:eu.partner .")
+    for step in additions:
+        reader.type(step)
+    arrived = "test -e /run/caserver/web/federated/eu.example.org.pem"
+    wait_for("the partner's roots", lambda: web.attempt(arrived).returncode == 0 or None)
+    reader.follow(f"{guide}#let-the-programs-accept-the-partner", f"{guide}#check")
+
+    (ours,) = (step for step in reader.peers if step.machine == "shop" and step.startswith("curl"))
+    code, printed = reader.attempt("shop", ours.replace(":8443", ":9443"))
+    assert (code, "400" in printed) == (22, True), "the port of the partner must not trust our own roots"
+
+
+def backup(reader: Reader) -> None:
+    reader.follow(
+        *(f"guides/backup.md#{each}" for each in ("copy-the-automatic-backups", "save-a-backup-now", "check"))
+    )
+    reader.machines["admin"].run("caserver backup inspect $(ls caserver-backups/*.snap | tail -1)")
+
+
+def lose(host: Host) -> None:
+    """Remove all that the installation of a server has created."""
+    host.run(
+        "systemctl disable --now caserver; userdel caserver; "
+        "rm -rf /etc/caserver /etc/systemd/system/caserver.service /var/lib/caserver* /var/log/caserver; "
+        "systemctl daemon-reload"
+    )
+
+
+def restore(reader: Reader) -> None:
+    """Restore into the running cluster, and then into new servers."""
+    guide, admin, roots = "guides/restore.md", reader.machines["admin"], "caserver roots -format=pem"
+    before = admin.run(roots)
+    admin.run("caserver policies create -name=mistake -rules='operator = \"read\"'")
+    reader.follow(f"{guide}#restore-into-the-running-cluster")
+    assert "mistake" not in admin.run("caserver policies")
+    reader.check_peers()
+
+    init, (install,), finish, end_tokens = blocks(f"{guide}#restore-into-a-new-cluster")
+    for name in SERVERS:
+        lose(reader.machines[name])
+    for step in init:
+        reader.type(step)
+    for name in SERVERS:
+        reader.attempt("admin", f"scp -rp cluster/{name} {reader.machines[name].address}:")
+        printed = reader.type(install, on=name, FOLDER=name)
+        reader.machines[name].run(f"rm -r {name}")
+    assert "The cluster has a leader and a root" in printed
+    admin.run("cp lost/management.token old.token; . cluster/admin.env")
+    wait_for("a warning", lambda: "not logged in since the restore" in admin.attempt(DOCTOR).stdout or None, within=90)
+    assert "management tokens from before the restore still work" in admin.attempt(DOCTOR).stdout
+    for step in (*finish, *end_tokens):
+        reader.type(step)
+    assert "ACL not found" in admin.attempt("caserver acl token list -token-file=old.token").stdout
+    for name in ("web", "shop", "pay", "db"):  # instead of half an hour until their next login
+        reader.machines[name].run("test ! -e /etc/caserver/workload.hcl || systemctl restart caserver-workload")
+    reader.follow(f"{guide}#check")
+    wait_until_healthy(admin)
+    assert admin.run(roots) == before
+
+
+def stolen_host(reader: Reader) -> None:
+    """The host of an admitted service is stolen, and later joins again."""
+    runbook, shop, web = "runbooks/stolen-host.md", reader.machines["shop"], reader.machines["web"]
+    web.run(f"mkdir stolen; echo '{shop.run('cat /run/caserver/shop/combined.pem')}' > stolen/combined.pem")
+    thief, honest = steps(f"{runbook}#check")
+    assert reader.attempt("web", thief)[0] == 0, "the thief is refused already, so this proves nothing"
+
+    for step in blocks(f"{runbook}#steps")[0]:
+        reader.type(step, NAME="shop-1")
+
+    reader.check(thief)
+    reader.check(honest)
+    for step in reader.peers:
+        if step.machine == "shop" or shop.address.rpartition(".")[2] in re.findall(r"^ssh 10.0.0.(\d)", step):
+            assert reader.attempt(step.machine, step)[0] != 0, f"the stolen host gets in: {step}"
+    (join,) = (step for step in steps(SERVICES[0]) if "shop-1" in step)
+    assert reader.attempt("admin", join)[0] == 0
+    reader.peers.append(thief)
+    wait_until_healthy(reader.machines["admin"])
+
+
+def test_nginx_refuses_a_client_without_a_certificate(reader: Reader) -> None:
+    curl = reader.peers[0].partition("--cert")[0]
+
+    assert "No required SSL certificate" in reader.attempt("shop", f"{curl} --no-fail")[1]
+
+
+def test_a_second_install_changes_nothing(reader: Reader, site: Site) -> None:
     look = (
         "find /etc/caserver /etc/systemd/system /etc/passwd /var/lib/caserver-workload/{host.key,joined.json} "
         "-printf '%p %i %C@\\n' 2>&1 || true; systemctl show -p MainPID caserver caserver-workload nginx"
     )
-    for name, command in STEPS:
-        if command.startswith("caserver install"):
-            before = site[name].run(look)
-            assert re.search("MainPID=[1-9]", before)
-            site[name].run(command)
-            assert site[name].run(look) == before
+    (flags,) = re.findall(r"-join-file=- (-service=web .*)", section(SERVICES[0]))
+    reader.attempt("admin", "scp -rp cluster/ca1 10.0.0.1:")
+    for name, arguments in (("ca1", "ca1"), ("web", flags)):
+        before = site[name].run(look)
+        assert re.search("MainPID=[1-9]", before)
+        site[name].run(f"caserver install {arguments}")
+        assert site[name].run(look) == before
 
 
-def test_the_folder_of_another_server_is_refused(site: Site) -> None:
-    assert "has the address of ca1, not of ca2" in site["ca1"].attempt("caserver install cluster/ca2").stdout
+def test_the_folder_of_another_server_is_refused(reader: Reader, site: Site) -> None:
+    reader.attempt("admin", "scp -rp cluster/ca2 10.0.0.1:")
+
+    assert "has the address of ca1, not of ca2" in site["ca1"].attempt("caserver install ca2").stdout
 
 
-def test_a_second_service_needs_an_update_of_the_host(site: Site) -> None:
-    first, web = site["ca1"], site["web"]
-    first.run("caserver acl join-token create -service=db -out=db.join")
-    copy(site, first, f"scp db.join {web.address}:")
-    assert web.attempt("caserver install -join-file=db.join -service=db -out=/srv/db").returncode == 1
+def test_a_second_service_needs_an_update_of_the_host(reader: Reader, site: Site) -> None:
+    web, install = site["web"], "caserver install -service=db -out=/srv/db"
+    code, printed = reader.attempt("admin", f"caserver invite -service=db | ssh {web.address} {install} -join-file=-")
+    assert (code, "does not allow web" in printed) == (1, True)
     assert not web.path("/srv/db/cert.pem").is_symlink()
 
-    first.run(re.search(r"`(caserver acl host update .*?)`", section("guides/services.md#other-services"))[1])
-    web.run("caserver install -service=db -out=/srv/db")
+    site["admin"].run(re.search(r"`(caserver hosts update .*?)`", section("guides/services.md#other-services"))[1])
+    web.run(install)
     assert web.path("/srv/db/cert.pem").is_symlink()
 
 
-def test_the_agent_restarts_without_the_join_file_and_nginx_follows_a_rotation(site: Site) -> None:
-    web, before = site["web"], served(site["web"])
-    site["ca1"].run("caserver connect ca rotate")
-    web.run("mv web.join used; systemctl restart caserver-workload")  # a start does not wait for its turn
+def test_the_files_and_commands_for_cloud_init_join_a_host(reader: Reader, site: Site) -> None:
+    admin, text = site["admin"], section(MANY_HOSTS)
+    ((path, command),) = re.findall(r"(?s)- path: (\S+).*runcmd:\n +- (.+?)\n", text)
+    reader.follow(MANY_HOSTS)
 
-    wait_for("a new leaf in nginx", lambda: served(web) != before or None, within=90)
-    web.run("mv used web.join")
+    admin.run(f"cp shops.join {path}; env -i PATH=$PATH {command}")  # the only machine that runs no part of caserver
+    admin.run(re.search(r"`(caserver hosts delete .*?)`", text)[1])
+
+    assert admin.path("/run/caserver/shop/cert.pem").is_symlink()
+    assert re.findall(r"\bshops(-?)", admin.run("caserver hosts"))[:1] == ["-"]
 
 
-def test_all_units_return_after_a_power_loss(site: Site) -> None:
+def test_all_units_return_after_a_power_loss(reader: Reader, site: Site) -> None:
     for name in SERVERS:
         site[name].run("systemctl stop caserver")
     site["web"].boot()
-    assert "200 OK" in site["web"].run(CURL), "nginx must not need the servers to start"
+    reader.check(reader.peers[0])  # nginx must not need the servers to start
 
     for name in SERVERS:
         site[name].boot()
-    site["ca1"].run(". cluster/admin.env")
-    wait_until_healthy(site["ca1"])
+    wait_until_healthy(site["admin"])
 
 
-def lose(host: Host, folder: str) -> None:
-    """Remove all that the installation of a server has created, and leave a copy of its folder as FOLDER."""
-    host.run(
-        "systemctl disable --now caserver; userdel caserver; "
-        "rm -rf /etc/caserver /etc/systemd/system/caserver.service /var/lib/caserver* /var/log/caserver; "
-        f"systemctl daemon-reload; rm -rf FOLDER; cp -a {folder} FOLDER"
-    )
-
-
-def test_recovery_replaces_a_lost_server(site: Site) -> None:
+def test_recovery_replaces_a_lost_server(reader: Reader, site: Site) -> None:
     start, finish = blocks("runbooks/lost-server.md#steps")
-    lose(site["ca3"], "ca3")
+    lose(site["ca3"])
+    reader.attempt("admin", "scp -rp cluster/ca3 10.0.0.3:FOLDER")
     site["ca3"].run("\n".join(start))
 
-    wait_until_healthy(site["ca1"])
+    wait_until_healthy(site["admin"])
     site["ca3"].run("\n".join(finish))
 
 
-def test_recovery_restores_the_same_ca_on_new_servers(site: Site) -> None:
-    init, start, finish, end_tokens = blocks("guides/restore.md#restore-into-a-new-cluster")
-    first, roots = site["ca1"], "caserver connect ca roots -format=pem"
-    before = first.run(f"caserver snapshot save backup.snap > /dev/null; {roots}")
-    for name, folder in zip(SERVERS, ("cluster/ca1", "ca2", "ca3"), strict=True):
-        lose(site[name], folder)
-    addresses = " ".join(f"{name}={site[name].address}" for name in SERVERS)
-    first.run(re.sub(r"ca1=.*", addresses, "\n".join(init)))
-    for name in SERVERS:
-        site[name].run("rm -rf FOLDER")
-        subprocess.run(["cp", "-a", first.path(f"/root/cluster/{name}"), site[name].path("/root/FOLDER")], check=True)
-        site[name].run("\n".join(start))
+def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(reader: Reader, site: Site) -> None:
+    removed, new = site["ca2"], site["ca4"]
+    for step in (*steps("guides/servers.md#add-a-server"), *steps("guides/servers.md#remove-a-server")):
+        code, printed = reader.attempt("ca4" if step.machine == "ca4" else "admin", step)
+        assert code == 0, printed
 
-    first.run(". cluster/admin.env")
-    wait_for("a warning", lambda: "not logged in since the restore" in first.attempt(DOCTOR).stdout or None, within=90)
-    site["web"].run("systemctl restart caserver-workload")  # instead of half an hour until its next login
-    assert "management tokens from before the restore still work" in first.attempt(DOCTOR).stdout
-    first.run("\n".join([*finish, *end_tokens]))
-    wait_until_healthy(first)
-    assert first.run(roots) == before
-
-
-def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(site):
-    first, removed, new = site["ca1"], site["ca2"], site["web"]
-    steps = section("guides/servers.md#add-a-server") + section("guides/servers.md#remove-a-server")
-    for name, printed in TYPED.findall(steps):
-        command = printed.replace("10.0.0.5", new.address)
-        copy(site, first, command) if command.startswith("scp ") else site.get(name, new).run(command)
-
-    wait_until_healthy(first)
+    wait_until_healthy(site["admin"])
     wait_for("the end of ca2", lambda: "inactive" in removed.attempt("systemctl is-active caserver").stdout or None)
     assert removed.attempt("systemctl start caserver").returncode
     assert "SubState=failed" in removed.run("systemctl show -p SubState caserver")  # not auto-restart
