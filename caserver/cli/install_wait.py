@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from caserver.cli.output import complain, say
-from caserver.cli.waiting import pause
+from caserver.cli.waiting import STARTING, pause
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text import untrusted_json
 from caserver.common.text.quoting import printable
@@ -13,7 +13,6 @@ from caserver.common.text.quoting import printable
 if TYPE_CHECKING:
     from caserver.server.config.agent_config import AgentConfig
 
-_STARTING = frozenset({"NoLeader", "NotFounded", "NotAVoter", "CANotInitialized", "ServerUnreachable"})
 _POLL = 0.2  # seconds
 _TIMEOUT = 3.0  # seconds for one server
 
@@ -58,4 +57,4 @@ def _reasons(server: ClientSettings) -> list[str]:
         answer = Client(server).call("GET", "/v1/status/ready").json()
     except UnexpectedResponse as exc:  # 503 has the same body
         answer = untrusted_json.decode(exc.text)
-    return [str(each["Reason"]) for each in answer.get("Degraded") or () if each["Code"] in _STARTING]
+    return [str(each["Reason"]) for each in answer.get("Degraded") or () if each["Code"] in STARTING]

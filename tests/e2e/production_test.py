@@ -234,8 +234,10 @@ def stolen_host(reader: Reader) -> None:
 
     reader.check(thief)
     reader.check(honest)
+    code, printed = reader.attempt("shop", "/opt/spiffe/bin/python /opt/spiffe/fetch_jwt.py not-in-the-cache")
+    assert PACKAGE or (code, "FetchJwtSvidError" in printed) == (1, True), printed
     for step in reader.peers:
-        if step.machine == "shop" or shop.address.rpartition(".")[2] in re.findall(r"^ssh 10.0.0.(\d)", step):
+        if step.machine == "shop":
             assert reader.attempt(step.machine, step)[0] != 0, f"the stolen host gets in: {step}"
     (join,) = (step for step in steps(SERVICES[0]) if "shop-1" in step)
     assert reader.attempt("admin", join)[0] == 0

@@ -7,9 +7,13 @@ import tempfile
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from spiffe import WorkloadApiClient
+from spiffe.errors import PySpiffeError
 
 with WorkloadApiClient("unix:///run/caserver/shop.sock") as agent:
-    identity = agent.fetch_x509_context()
+    try:
+        identity = agent.fetch_x509_context()
+    except PySpiffeError as error:
+        sys.exit(f"Refused: {error}")
 leaf = identity.default_svid
 roots = identity.x509_bundle_set.get_bundle_for_trust_domain(leaf.spiffe_id.trust_domain)
 print("I am", leaf.spiffe_id)
@@ -22,4 +26,7 @@ with tempfile.TemporaryDirectory() as folder:  # Python's ssl module reads a key
 
 with context.wrap_socket(socket.create_connection((sys.argv[1], 8443)), server_hostname="web.mesh.internal") as web:
     web.sendall(b"GET /whoami HTTP/1.0\r\n\r\n")
-    print("web answers", web.makefile().readline().strip())
+    status = web.makefile().readline().strip()
+if " 200 " not in status:
+    sys.exit(f"Refused: web answers {status}")
+print("web answers", status)

@@ -121,7 +121,8 @@ class Host:
 
     def attempt(self, command: str) -> subprocess.CompletedProcess[str]:
         # Only a host has /run/exports, so no command can run on the machine by mistake.
-        script = f"set -eo pipefail; . /run/exports; cd\n{command}\nexport -p > /run/exports"
+        keep = "export -p > /run/exports.$$; mv /run/exports.$$ /run/exports"  # whole, for commands that run meanwhile
+        script = f"set -eo pipefail; . /run/exports; cd\n{command}\n{keep}"
         return subprocess.run(
             ["nsenter", "--target", str(self._pid), "--all", *_CONFINED, "HOME=/root", "bash", "-c", script],
             stdin=subprocess.DEVNULL,

@@ -11,7 +11,9 @@ import shlex
 import shutil
 import subprocess
 import sys
+import uuid
 from collections.abc import Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -23,7 +25,7 @@ from tests.testkit.processes.hosts import Host
 
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _PEER = re.compile(r"^curl |^psql |/bin/python ")  # a real program that connects to another one
-_REFUSAL = re.compile(r"^curl: \(|^psql: error|^Refused|Permission denied", re.MULTILINE)
+_REFUSAL = re.compile(r"^curl: \(|^psql: error|^Refused", re.MULTILINE)
 _VARYING = r"(?<=[Ii]ndex)[: ]+\d+|^(?:Size|Term) .*|\b[0-9a-f]{8}\b"
 
 
@@ -66,8 +68,8 @@ class Reader:
 
     def check_peers(self) -> None:
         """Repeat all checks of peers so far."""
-        for step in self.peers:
-            self.check(step)
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(self.check, self.peers))
 
     def type(self, step: Typed, *, on: str = "", **values: str) -> str:
         """Type a command once, with ``values`` for its placeholders. It must succeed, and print what the manual shows."""
@@ -109,19 +111,18 @@ class Reader:
             return 0, ""
         if re.search(r"(^|\| +)ssh ", command):
             return self._pipe(host, *command.split(" | "))
-        done = host.attempt(command)
+        done = host.attempt(command.replace("-m venv ", "-m venv --without-pip "))
         return done.returncode, done.stdout
 
     def _pipe(self, here: Host, *commands: str) -> tuple[int, str]:
-        piped, printed = "", ""
+        piped, printed, file = "", "", f"/run/{uuid.uuid4()}"
         for command in commands:
             first, address, *words = shlex.split(command)
             # Like SSH, this loses one level of quotes.
             host, line = (self._at(address), " ".join(words)) if first == "ssh" else (here, command)
-            host.path("/run/input").write_text(piped)
-            done = host.attempt(f"{line} < /run/input > /run/output")
-            piped, printed = host.path("/run/output").read_text(), printed + done.stdout
-            host.run("rm /run/input /run/output")
+            done = host.attempt(f"printf %s {shlex.quote(piped)} | {line} | cat > {file}")
+            piped, printed = host.path(file).read_text(), printed + done.stdout
+            host.path(file).unlink()
             if done.returncode:
                 break
         return done.returncode, printed + piped

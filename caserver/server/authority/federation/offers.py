@@ -51,6 +51,7 @@ class FetchResult(Struct, frozen=True):
     bundle: Bundle
     remote: Remote | None = None
     fault: str = ""  # why the bundle lacks a part of the answer
+    leaf_domains: tuple[str, ...] = ()  # as in ``_Offer``
 
 
 class _Stored(Struct, frozen=True, rename="pascal"):
@@ -69,6 +70,14 @@ class _Offer(Struct, frozen=True, rename="pascal"):
     withdrawals: Annotated[dict[_Fingerprint, _Count], Meta(max_length=_WITHDRAWALS_MAX)]  # as in ``Remote``
     restored_index: _Count
     stored: _Stored | None  # of the asker's bundle
+    leaf_domains: Annotated[
+        tuple[_Name, ...], Meta(max_length=_STORED_MAX)
+    ] = ()  # only for a warning; 0.3.0 sends none
+
+
+def leaf_domains(state: CAState) -> tuple[str, ...]:
+    """Return the domains in which this cluster gives each service a DNS name."""
+    return state.configuration.stored.effective.leaf_domains if state.configuration else ()
 
 
 def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
@@ -87,6 +96,7 @@ def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
         withdrawals=dict([*counts.items()][-_WITHDRAWALS_MAX:]),
         restored_index=state.restored_index,
         stored=_stored(partner) if partner else None,
+        leaf_domains=leaf_domains(state),
     )
     return msgspec.json.encode(offer)
 
@@ -126,7 +136,7 @@ def read_offer(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: 
         lost_at=lost_at if lost else 0,
         confirmed=None if offer.stored is None else Confirmed(*astuple(offer.stored)),
     )
-    return FetchResult(bundle, remote, fault)
+    return FetchResult(bundle, remote, fault, offer.leaf_domains)
 
 
 def _lost(partner: Partner, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:

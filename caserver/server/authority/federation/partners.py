@@ -17,6 +17,7 @@ from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_pr
 from caserver.pki.spiffe_bundle import REFUSED, Contents, Owner, other_domains, own_roots, read_file
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, left_out, normalized, stored
+from caserver.server.authority.federation.offers import FetchResult, leaf_domains
 from caserver.server.authority.federation.refresh import expires_at
 from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
@@ -51,22 +52,23 @@ class Partners:
         present = _replaced(state, request)
         owner = _owner(request.trust_domain, present)
         wanted, in_file = _wanted(request, present, owner)
-        partner, in_answer = await self._fetched(wanted, state, owner)
+        answer = await self._fetched(wanted, state, owner)
+        partner = replace(wanted, bundle=answer.bundle, remote=answer.remote)
         self._guard.require()
         now = epoch_seconds(self._clock)
         command = AddPartner(attempt.caller.request_id, now, _added_at(present), partner, request.services is None)
         index = await _commit(attempt, command, "added")
-        omissions = map(printable, filter(None, dict.fromkeys((in_file, in_answer))))
-        warnings = *omissions, *_warnings(state, partner, request.services or (), now)
+        omissions = map(printable, filter(None, dict.fromkeys((in_file, answer.fault))))
+        warnings = *omissions, *_warnings(state, partner, request.services or (), now), *_equal_domains(state, answer)
         return PartnerChanged(index, (*warnings, *(_replacement_warnings(present, partner) if present else ())))
 
-    async def _fetched(self, partner: Partner, state: CAState, owner: Owner) -> tuple[Partner, str]:
-        """Prove that the endpoint works, and say what is left out of its answer.
+    async def _fetched(self, partner: Partner, state: CAState, owner: Owner) -> FetchResult:
+        """Prove that the endpoint works, and return its answer.
 
         A first bundle only verifies the endpoint, so its sequence number does not count.
         """
         if not partner.endpoint.urls:
-            return partner, ""
+            return FetchResult(partner.bundle, partner.remote)
         if upstreams := other_domains(partner.bundle.roots, partner.trust_domain):
             owner = replace(owner, upstreams=upstreams | owner.upstreams, is_first=False)
         fetcher = Fetcher(self._download, clock=self._clock, entropy=self._entropy)
@@ -77,7 +79,7 @@ class Partners:
             raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
         if REFUSED in result.fault or (result.fault and not (result.bundle.roots or result.bundle.jwt_keys)):
             raise InvalidRequest(f"nothing has changed, because {printable(result.fault)}")
-        return replace(partner, bundle=result.bundle, remote=result.remote), result.fault
+        return result
 
     async def _change(self, request: ChangePartner, attempt: Attempt) -> PartnerChanged:
         state, domain = attempt.state, request.trust_domain
@@ -218,6 +220,16 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
             "federation; give each cluster a root of its own"
         )
     yield from _overlaps(state, partner)
+
+
+def _equal_domains(state: CAState, answer: FetchResult) -> Iterator[str]:
+    for domain in leaf_domains(state):
+        if domain in answer.leaf_domains:
+            yield (
+                f"both clusters name their services SERVICE.{domain}, so a program that admits by name, such as nginx or "
+                "PostgreSQL, cannot tell the partner's services from yours; give the partner a port and a CA file of its own, "
+                "or give one cluster another domain"
+            )
 
 
 def _overlaps(state: CAState, partner: Partner) -> Iterator[str]:
