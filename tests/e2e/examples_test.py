@@ -18,7 +18,7 @@ from cryptography import x509
 
 from caserver.host.workload.files import is_applied, roots_change
 from caserver.pki.certificates import load_certificate
-from tests.testkit.manual import blocks, section
+from tests.testkit.manual import blocks
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     MANAGEMENT,
@@ -36,7 +36,7 @@ from tests.testkit.programs.applications import (
     WRONG_NAME,
     Applications,
     Call,
-    commands,
+    clients,
     missing,
 )
 from tests.testkit.programs.examples import Machine, run_nginx
@@ -65,7 +65,7 @@ PROGRAMS = {
     "postgresql": (5432, POSTGRESQL, "web"),
     "mosquitto": (8883, MQTT, "web"),
 }
-CHECKS = dict(zip(("postgresql", "nginx", "haproxy", "mosquitto", "etcd"), commands("check"), strict=True))
+CHECKS = clients()
 # An invalid certificate would end in the handshake, or with nginx's 400.
 NOT_ADMITTED = {
     "postgresql": 'certificate authentication failed for user "web"',
@@ -106,7 +106,7 @@ def started(server: Node) -> Iterator[Applications]:
         site = Applications(stack, server)
         settle(site, {})
         yield site
-        site.operate(*commands("the-way-back"))
+        site.operate("caserver services unset db")
 
 
 @pytest.fixture(scope="module", params=CHANGES)
@@ -185,6 +185,7 @@ def test_web_gets_in(site: Applications, program: str) -> None:
         done = site.call(call, "web")
 
         assert (done.returncode, done.stderr) == (0, "")
+        assert "/whoami" not in call.command or done.stdout.removeprefix("CN=") == "web.mesh.internal\n"
 
 
 @pytest.mark.parametrize("program", CHECKS)
@@ -265,9 +266,7 @@ def test_clients_need_a_certificate(started: Applications, program: str) -> None
 
 
 def test_the_commands_of_the_manual_make_nginx_serve_mutual_tls(tmp_path: Path) -> None:
-    (configure,) = re.findall(
-        r"^web# (cat .+?^END)$", section("guides/services.md#join-the-host"), re.MULTILINE | re.DOTALL
-    )
+    (configure,), _ = blocks("guides/services.md#join-the-host")
     (by_hand,) = blocks("reference/workload.md#run-it-by-hand")
 
     with Cluster(tmp_path, ["n1"], dev=True).start_ready() as (server,):

@@ -1,4 +1,4 @@
-"""guides/jwt.md, typed with three servers and OpenBao. The service gets its tokens from its agent, with py-spiffe."""
+"""The login to OpenBao of guides/jwt.md, typed with three servers. The service gets its tokens from its agent, with py-spiffe."""
 
 import jwt
 import pytest
@@ -65,9 +65,9 @@ def key_of(token):
 
 def test_a_service_logs_in_to_openbao_through_a_rotation_a_theft_and_another_algorithm(site):
     accepted, shell = ["default", "web"], site.region.type
-    enable, configure, role = site.commands("log-in-to-openbao-or-vault")
-    shell(*site.commands("turn-it-on"), enable, configure, role)
-    assert '["default" "web"]' in shell(*site.commands("check"))
+    issuer, enable, configure, role, login = site.commands("log-in-to-openbao-or-vault")
+    shell(issuer, enable, configure, role)
+    assert '["default" "web"]' in shell(login)
 
     first = site.token()
     assert site.login(first) == accepted

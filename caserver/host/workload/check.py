@@ -1,4 +1,12 @@
-"""The setting ``check``: look at the running program, because a reload may succeed and load nothing."""
+"""The setting ``check``: look at the running program, because a reload may succeed and load nothing.
+
+The agent asks for a DNS name of the leaf, presents that leaf, and sends no request. It compares the served chain with its own.
+It reads the program's roots from the CA names in the request for a client certificate, which nginx, HAProxy, PostgreSQL, Envoy
+and Go send. For other programs, it tries the present leaf, a forged leaf, and a leaf of a withdrawn root; that works only if
+the program admits its own service.
+
+With ``-once``, a program that does not run is accepted, the command is repeated once, and no program is restarted twice.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Bring new identities to the services: write their files, and run their commands afterwards."""
+"""Bring new identities to the services: write their files, and run their commands afterwards.
+
+While ``exec_roots`` waits or fails, a new leaf gets ``exec`` at once. For the first files in a directory, ``exec_roots`` runs
+without the spread. A pending command survives a restart of the agent.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 Files count when their command has succeeded, a stream when its client has taken the message, and ``check`` with what it has
 seen. Of several, the oldest leaf and the oldest roots are in effect. A socket without a client has the newest ones,
 unless a client from before the restart of the agent has yet to return.
+
+A service with ``exec_roots`` but without ``exec`` confirms only its roots; a later leaf counts as written. After a restart of
+the agent with a pending command, leaf and roots are unknown until the command has succeeded. ``-once`` reports its files as
+written.
 """
 
 from __future__ import annotations

@@ -422,6 +422,18 @@ async def test_adding_a_partner_with_our_root_warns(net):
     assert "each can sign the identities of the other" in answer["Warnings"][-1]
 
 
+@pytest.mark.parametrize(("theirs", "is_equal"), [("mesh.internal", True), ("eu.internal", False)])
+async def test_adding_a_partner_with_our_dns_domain_warns(net, theirs, is_equal):
+    us, eu = await net.cluster("us"), await net.cluster("eu")
+    for side, domain in ((us, "mesh.internal"), (eu, theirs)):
+        config = {"Provider": "consul", "Config": {"LeafDNSNames": f"{{service}}.{domain}"}}
+        read(await put(side.world, "/v1/connect/ca/configuration", config))
+
+    warnings = read(await us.add(eu))["Warnings"]
+
+    assert any("both clusters name their services SERVICE.mesh.internal" in each for each in warnings) is is_equal
+
+
 async def test_the_jwt_keys_of_a_partner_arrive_apart_from_ours(net):
     us, eu = await net.pair()
     theirs = [each["ID"] for each in (await eu.do("jwt-issuer"))["Keys"]]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from caserver.cli import main
 from caserver.host.workload.files import roots_change
-from tests.testkit.manual import section
+from tests.testkit.manual import section, steps
 from tests.testkit.processes.cluster import ANSWERS_WITHIN, LOOPBACK, MANAGEMENT, Node, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs import units
@@ -34,6 +34,7 @@ NEEDS = ("curl", "etcd", "etcdctl", "go", "haproxy", "mosquitto", "mosquitto_pub
 RESOLVER = next(Path("/usr/lib").glob("*/libnss_wrapper.so"), None)  # gives one process its own hosts file
 SERVICES = ("web", "shop", "edge", "db", "payments", "orders", "mqtt", "intruder")
 MEMBERS = {f"10.0.0.{each}": f"127.0.0.{each}" for each in (11, 12, 13)}
+GRANTED = "db.example.org"  # in "Other cases" of the guide
 WRONG_NAME = "other.mesh.internal"
 TO_WRONG_NAME = 8447  # port of a second nginx/client.conf, which expects that name
 TURN = 2  # seconds between the offsets of two members of etcd
@@ -49,7 +50,17 @@ def missing() -> list[str]:
 
 def commands(heading: str) -> list[str]:
     """Return the commands of a section of the guide."""
-    return re.findall(r"^ *\w+# (.+)$", section(f"guides/applications.md#{heading}"), re.MULTILINE)
+    return [str(each) for each in steps(f"guides/applications.md#{heading}")]
+
+
+def clients() -> dict[str, str]:
+    """Return the check of each program, for the directory of a service and with names that resolve."""
+    *_, haproxy, mosquitto, etcd = commands("other-programs")
+    nginx = next(each for each in steps("guides/services.md#check") if each.startswith("curl "))
+    psql = commands("check")[0].replace("db.mesh.internal", GRANTED)
+    found = {"postgresql": psql, "nginx": nginx, "haproxy": haproxy, "mosquitto": mosquitto, "etcd": etcd}
+    places = r"\\\n|/run/caserver/\w+/|hostaddr=\S+|--connect-to \S+"
+    return {name: re.sub(places, "", command) for name, command in found.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +78,9 @@ class Applications:
     def __init__(self, stack: ExitStack, server: Node) -> None:
         self._stack, self._agents = stack, list[WorkloadAgent]()
         self._operator = {"CONSUL_HTTP_ADDR": server.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
-        grant, *tokens = commands("join-the-hosts")
-        self.operate(*commands("what-you-need"), grant)
+        grant, set_domain = re.findall(r"`(caserver .+?)`", section("guides/applications.md#other-cases"))
+        tokens = [each for each in commands("other-programs") if each.startswith("caserver invite ")]
+        self.operate(set_domain, grant)
         self.host = self._join_host()
         self.members = [self._join_member(*each) for each in enumerate(tokens)]
         waiting = [self.host.files("mqtt"), *(each.files("etcd") for each in self.members)]

@@ -27,7 +27,8 @@ from tests.testkit.trials.fortnight.peers import Client, Files, accepts
 
 GUIDE = "guides/federation.md"
 ROOTS = "/v1/connect/ca/roots"
-SERVICES = {"us": "web", "eu": "db"}
+SERVICES = {"us": "web", "eu": "billing"}
+REGIONS = {"admin": "us", "eu": "eu"}  # by the prompts of the guide
 ARRIVES_WITHIN = 60.0  # seconds that a withdrawal may take to the programs of the partner
 WITHIN = 180.0  # seconds for any other event
 HOUR = 3600
@@ -141,8 +142,9 @@ class Trial:
         for exchange in self._exchanges.values():
             wait_until_accepted(exchange)
         self._wait_until_agreed()
-        (check,) = prompted(f"{GUIDE}#check")
-        assert self._type(check).splitlines()[1].split()[-2:] == ["yes", SERVICES["us"]]
+        check, _ = prompted(f"{GUIDE}#check")
+        _, services, state, *_, trusts_us = self._type(check).splitlines()[1].split()
+        assert (services, state, trusts_us) == (SERVICES["us"], "ok", "yes")
 
     def _unnamed_services(self) -> None:
         for one, other in self._ways:
@@ -284,7 +286,7 @@ class Trial:
             assert one.accepts(Files.of(one.host.files))
 
     def _type(self, commands: Iterable[tuple[str, str]]) -> str:
-        return "".join(self._pool.map(lambda each: self._site.regions[each[0]].type(each[1]), commands))
+        return "".join(self._pool.map(lambda each: self._site.regions[REGIONS[each[0]]].type(each[1]), commands))
 
     def _rotate(self, side: Side) -> None:
         side.region.type("caserver connect ca rotate", "caserver connect ca jwt-issuer rotate -force")
