@@ -1,6 +1,6 @@
 """Real programs with the files of ``deploy/examples`` admit only the named services, also with new leaves and roots.
 
-All tests share one site, and run at each of its stages. The clients are the commands of ``guides/applications.md``.
+All tests share one site, and run at each of its stages. The clients are the commands of the guides.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from tests.testkit.programs.applications import (
     clients,
     missing,
 )
-from tests.testkit.programs.examples import Machine, run_nginx
+from tests.testkit.programs.examples import Machine, application, run_nginx
 from tests.testkit.traffic.callers import (
     ETCD,
     HTTP,
@@ -271,7 +271,7 @@ def test_the_commands_of_the_manual_make_nginx_serve_mutual_tls(tmp_path: Path) 
 
     with Cluster(tmp_path, ["n1"], dev=True).start_ready() as (server,):
         address = f"{server.address}:{server.http_port}"
-        with Machine([address], {"localhost:8500": address}) as machine:
+        with application() as port, Machine([address], {"localhost:8500": address, "8080": str(port)}) as machine:
             run_nginx(machine)
             for command in (configure, *by_hand):
                 machine.enter(command)
