@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import stat
 import sys
 from collections.abc import Iterable
 from datetime import datetime
@@ -185,6 +187,8 @@ def _next_steps(host: Document, out: str) -> str:
             f"This join token {limits}, within {lifetime}. It lacks the addresses of the servers, because they have no "
             f"HTTPS.\nSave it on the host as {file}, and give the host both -join-file and -http-addr: caserver workload -h"
         )
+    if not out and _is_piped():  # as to `ssh HOST caserver install`, which is the next step already
+        return f"This join string {limits}, within {lifetime}."
     commands = (
         shlex.join(["caserver", "install", f"-join-file={file}", f"-service={each}", f"-out=/run/caserver/{each}"])
         for each in host["Services"]
@@ -192,6 +196,13 @@ def _next_steps(host: Document, out: str) -> str:
     first = f"The join string in {out}" if out else "This join string"
     then = "Copy the file to the host" if out else f"Save it on the host as {file}"
     return "\n    ".join((f"{first} {limits}, within {lifetime}.\n{then}, and run there as root:", *commands))
+
+
+def _is_piped() -> bool:
+    try:
+        return stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode)
+    except OSError:  # a stream in memory
+        return False
 
 
 def _warn_of_owners(host: Document) -> None:

@@ -180,6 +180,15 @@ def test_invite_prints_only_the_join_string_on_standard_output(capsys: Capture) 
     assert json.loads(server.asked[0].body)["HostName"] == "h"
 
 
+def test_invite_into_a_pipe_names_no_next_step(capsys: Capture) -> None:
+    reader, writer = os.pipe()
+    with scripted_server() as server, os.fdopen(reader), os.fdopen(writer, "w") as pipe, redirect_stdout(pipe):
+        server.answers(json.dumps(host("1", "h", Join="caserver-join-1/x", ExpirationTime=LATER)))
+        assert main(["invite", "h", "-service=web", f"-http-addr={server.address}"], {}) == 0
+
+    assert capsys.readouterr().err == "This join string works once, within 4h.\n"
+
+
 async def test_a_refusal_names_its_cause(capsys: Capture) -> None:
     async with guarded() as world:
         weak = await made_token(world, 'operator = "read"')
