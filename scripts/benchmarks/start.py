@@ -1,4 +1,4 @@
-"""Time from the start of ``caserver agent -dev`` to the first served root: median of ten starts."""
+"""Time from the start of ``caserver server -dev`` to the first served root: median of ten starts."""
 
 from __future__ import annotations
 
