@@ -97,8 +97,3 @@ def span(seconds: float) -> str:
         if seconds >= 2 * size or seconds == size:
             return f"{int(seconds // size)}{unit}"
     return f"{int(seconds)}s"
-
-
-def counted(count: int, noun: str) -> str:
-    """Return ``1 host`` or ``2 hosts``."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -9,8 +9,9 @@ from functools import partial
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, token_text
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed, Flag, Kind, Subject, Takes
-from caserver.cli.lists import DETAILED, Listing, by_name, counted, relative, short_ids
+from caserver.cli.lists import DETAILED, Listing, by_name, relative, short_ids
 from caserver.cli.management import ANONYMOUS, BUILTIN_POLICY, HOST_METHOD, is_management, managing_policies, rights_of
+from caserver.cli.output import counted
 
 
 def _tokens_text(tokens: Iterable[Document], meta: bool) -> str:  # noqa: FBT001

@@ -290,7 +290,8 @@ def _report(parsed: Parsed, answer: Answer, done: str, *, dry_run: bool, later: 
         if plan.get("Effect") == "nothing":
             unchanged = "Nothing changes: the configuration is already in force."
             head = unchanged if dry_run else f"{done}\n\n{unchanged}"  # scripts look for Consul's line
-        say("\n".join([head, *_details(escaped(plan), dry_run=dry_run)]))
+        text = "\n".join([head, *_details(escaped(plan), dry_run=dry_run)])
+        say(text if is_released() else with_short_ids(text))
     return 1 if plan.get("Faults") else 0
 
 

@@ -26,7 +26,8 @@ _NAMES = ("host", "service", "accessor-id")
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
 _GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
-_UNCONFIRMED = ("Unchecked", "Written", "Unable", "HoldersBehind", "Unknown")
+_UNSEEN = ("Unable", "HoldersBehind", "Unknown")  # holders that the count of unchecked ones does not cover
+_UNCONFIRMED = ("Unchecked", "Written", *_UNSEEN)
 _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
@@ -282,7 +283,7 @@ def _short_result(report: Report, postponed: list[str]) -> str:
         colour = Colour.WARNING if _has_cut_off(report) or report["ValidUntil"] else Colour.GOOD
         details = [*_holders(report, "Holder that is cut off"), *([_CUT_OFF] if _has_cut_off(report) else [])]
         unchecked = report.get("Unchecked")
-        if _is_confirmed(report) or (unchecked and not any(report[each] for each in _UNCONFIRMED[1:])):
+        if _is_confirmed(report) or (unchecked and not any(report[each] for each in _UNSEEN)):
             notes = [each for each in notes if not each.startswith(_AT_START)]
         notes = notes + ([_RESTART.format(counted(unchecked, "holder"))] if unchecked else [])
     lines = [warning(each) for each in notes]

@@ -277,7 +277,7 @@ def _services_text(document: Any, first: int, now: datetime | None) -> str:
         notes.append(f"It is unknown who else needs an old root: {document['Unknown']}.")
     if problems:
         notes.append("To see what is wrong and what to do, run: caserver doctor")
-    nothing = f"No service matches; {document['Total']} have a valid leaf.\n"
+    nothing = f"No service matches. Services with a valid leaf: {document['Total']}.\n"
     text = table(rows) if services else nothing if document["Total"] else "No service has a valid leaf.\n"
     return "\n".join([text, *notes])
 

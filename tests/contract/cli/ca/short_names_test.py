@@ -318,7 +318,13 @@ Warning: tell your partner
 
 @pytest.mark.parametrize(
     ("changes", "is_sure", "restarts"),
-    [({}, True, False), ({"Unchecked": 2}, False, True), ({"Unable": 1}, False, True), ({"Unknown": "x"}, False, True)],
+    [
+        ({}, True, False),
+        ({"Unchecked": 2}, False, True),
+        ({"Unchecked": 2, "Written": 2}, False, True),
+        ({"Unable": 1}, False, True),
+        ({"Unknown": "x"}, False, True),
+    ],
 )
 def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure, restarts):
     report = {"Steps": [f"Distrust the root {OLD}, and erase its key."], "Warnings": ["act now", OPEN, AT_START]}
