@@ -26,7 +26,6 @@ from tests.testkit.processes.hosts import Host
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _PEER = re.compile(r"^curl |^psql |/bin/python ")  # a real program that connects to another one
 _REFUSAL = re.compile(r"^curl: \(|^psql: error|^Refused", re.MULTILINE)
-_VARYING = r"(?<=[Ii]ndex)[: ]+\d+|^(?:Size|Term) .*|\b[0-9a-f]{8}\b"
 
 
 def copy_packages(names: Iterable[str], target: Path) -> None:
@@ -76,7 +75,7 @@ class Reader:
         command = re.sub(r"\b[A-Z_]+\b", lambda word: values.get(word[0], word[0]), step)
         code, printed = self.attempt(on or step.machine, command)
         assert code == 0, f"{on or step.machine}# {command}\n{printed}"
-        compare(step, printed, varying=_VARYING)
+        compare(step, printed)
         return printed
 
     def check(self, step: Typed) -> None:
@@ -90,7 +89,7 @@ class Reader:
             assert code or not is_refusal(step), f"the wrong peer got in:\n{step.machine}# {step}\n{printed}"
             try:
                 assert code == 0 or is_refusal(step), printed
-                compare(step, printed, varying=_VARYING)
+                compare(step, printed)
             except AssertionError as exc:
                 print(exc)  # noqa: T201 - shown if the test fails
                 return None
