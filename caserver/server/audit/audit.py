@@ -21,6 +21,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
 from caserver.server.audit.changes import ROUTINE, described
 from caserver.server.audit.recent import RecentEvents
+from caserver.server.audit.summaries import Summary, summary
 from caserver.server.audit.trail import Trail
 from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignForClients
@@ -90,7 +91,8 @@ class Audit:
                 trail.write("jwt issued", **who, **_token(request, answer))
                 await _written(trail, "token")
             elif isinstance(answer, LeadershipMoved):
-                self.changed(who, {"operation": "TransferLeadership", "leader": answer.leader})
+                words = Summary(f"moved the leadership to server {answer.leader}")
+                self.changed(who, {"operation": "TransferLeadership", "leader": answer.leader}, words)
             return answer
 
         return recorded
@@ -99,9 +101,9 @@ class Audit:
         """Wrap ``log`` to write a line for each change."""
         return _RecordedLog(log, self, self._comparer)
 
-    def changed(self, who: Mapping[str, str], fields: Mapping[str, object]) -> None:
+    def changed(self, who: Mapping[str, str], fields: Mapping[str, object], words: Summary | None = None) -> None:
         """Write a change; ``who`` is empty if the server itself made it."""
-        self._recent.add_change(who, fields)
+        self._recent.add_change(who, fields, words)
         if self._trail is not None:
             self._trail.write("change", **who, **fields)
 
@@ -191,7 +193,8 @@ class _RecordedLog:
             request_id, who = _caller.get()
             if getattr(command, "request_id", request_id) != request_id:
                 who = {}  # the request completes the change of another one first
-            self._audit.changed(who, described(command, before, after, self._comparer))
+            words = None if after is None else summary(command, before, after)
+            self._audit.changed(who, described(command, before, after, self._comparer), words)
         return outcome
 
     async def barrier(self, *, deadline: float = 5.0) -> None:

@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import islice
+
+from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
+from caserver.server.audit.summaries import Summary
 from caserver.server.operations.cluster import AuditRead, ReadAudit, RecentEvent
 from caserver.server.operations.table import Handlers
 
+SUMMARIES_LEVEL = 4
 KEPT = 100  # changes, and as many refusals: a flood of these must not displace the changes
 SETTINGS_MAX = 3  # names of changed settings in an entry
 _PREPARES = {"BeginChange"}  # a further change with the outcome follows
@@ -27,14 +31,15 @@ _IMPLIED = {"roots", "active_root", "signing_key", "tokens", "policies", "level"
 class RecentEvents:
     """The latest changes and refusals."""
 
-    def __init__(self, clock: Clock, *, server: str) -> None:
-        self._clock = clock
+    def __init__(self, clock: Clock, *, server: str, level: Callable[[], int] = lambda: 0) -> None:
+        """``level`` returns the cluster level. A server of a former release cannot read an event with a summary."""
+        self._clock, self._level = clock, level
         self._server = server
         self._changes = deque[RecentEvent](maxlen=KEPT)
         self._refusals = deque[RecentEvent](maxlen=KEPT)
         self.handlers: Handlers = {ReadAudit: self._read}
 
-    def add_change(self, who: Mapping[str, str], fields: Mapping[str, object]) -> None:
+    def add_change(self, who: Mapping[str, str], fields: Mapping[str, object], summary: Summary | None = None) -> None:
         """Add a change with the fields of its line in the audit trail; ``who`` is empty if the server made it."""
         operation = str(fields["operation"])
         changed = fields.get("changed")
@@ -43,6 +48,7 @@ class RecentEvents:
         details = [str(name) for name in changed if name not in _IMPLIED] if isinstance(changed, Mapping) else []
         if len(details) > SETTINGS_MAX:
             details = [f"{len(details)} settings"]
+        summary = _with_settings(summary, operation, details)
         if operation == "SetDenied":
             operation, details = "DenyService" if fields["denied"] else "AllowService", [str(fields["service"])]
         if operation == "TransferLeadership":
@@ -51,7 +57,12 @@ class RecentEvents:
         if fields.get("outcome") == "unknown":
             details.append("outcome unknown")
         action = _words(operation) + (f": {', '.join(details)}" if details else "")
-        self._changes.appendleft(self._event(who.get("accessor", ""), who.get("address", ""), action))
+        self._add_change(self._event(who.get("accessor", ""), who.get("address", ""), action), summary)
+
+    def _add_change(self, event: RecentEvent, summary: Summary | None) -> None:
+        if summary is not None and self._level() >= SUMMARIES_LEVEL:
+            event = replace(event, summary=summary.text, is_step=summary.is_step)
+        self._changes.appendleft(event)
 
     def add_refusal(self, refusal: Refusal, count: int) -> None:
         """Add a refusal that happened ``count`` times."""
@@ -65,6 +76,12 @@ class RecentEvents:
     async def _read(self, _caller: Caller, request: ReadAudit) -> AuditRead:
         events = sorted((*self._changes, *self._refusals), key=lambda each: -each.at)
         return AuditRead(self._server, tuple(islice(events, request.limit)))
+
+
+def _with_settings(summary: Summary | None, operation: str, settings: list[str]) -> Summary | None:
+    if summary is not None and operation == "SetConfiguration" and settings:
+        return Summary(f"{summary.text}: {', '.join(settings)}")
+    return summary
 
 
 def _is_login(operation: str, fields: Mapping[str, object], changed: object) -> bool:

@@ -157,7 +157,7 @@ def assemble(
         clock=clock,
         datacenter=config.datacenter,
     )
-    recent = RecentEvents(clock, server=config.node_name)
+    recent = RecentEvents(clock, server=config.node_name, level=lambda: log.state.level)
     audit = Audit(trail, recent=recent, accessor=gate.accessor, comparer=SecretComparer(keyring))
     audited_log = audit.of_log(log)
     writes = ACLWrites(audited_log, gate=gate, clock=clock)

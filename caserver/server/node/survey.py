@@ -19,7 +19,7 @@ from caserver.common.pod_times import PROJECTION
 from caserver.server.node.receipts import Receipts
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.evidence import Evidence, Finding, Timing, weigh
+from caserver.server.state.views.evidence import Evidence, Finding, Timing, are_confirmed, weigh
 from caserver.server.state.views.holders import Census, Holding, account_of
 from caserver.server.state.views.lifecycle import links
 from caserver.server.state.views.reasons import FAILURES
@@ -32,6 +32,8 @@ LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
 _HOLDERS_PER_SECOND, _PAUSE_MAX = 2000, 10  # whole seconds between two surveys, so that they take 2 % of the time
 _LOOK_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
+
+_Reports = dict[tuple[str, str], Reported]  # by service and reporter
 
 
 class Survey(Struct, frozen=True, dict=True):
@@ -100,6 +102,7 @@ class Surveyor:
         self._turn = asyncio.Lock()
         self._kept: _Kept | None = None
         self._contacts: dict[str, int] = {}  # by account
+        self._reports: dict[str, _Reports] = {}  # by the ID of their host
         self._scrape: asyncio.Future[Survey] | None = None
         self.taken = 0  # censuses so far
         self.edition = 0  # rises when a survey says something else than the former one
@@ -135,6 +138,22 @@ class Surveyor:
         """Return when a host has last got a leaf or reported, as of the last call of ``current``; 0 if that is unknown."""
         return self._contacts.get(f"host {host_id}", 0)
 
+    def in_effect(self, host_id: str) -> dict[str, bool]:
+        """Return the services for which a host has reported the present roots and a leaf under them.
+
+        The value says whether their programs have confirmed that; otherwise only the files were written. Like
+        ``last_contact``, this includes the reports that have arrived since the last census.
+        """
+        by_service: dict[str, list[Reported]] = {}
+        for each in sorted(self._reports.get(host_id, {}).values(), key=lambda each: -each.at):
+            if not each.is_void:
+                by_service.setdefault(each.service, []).append(each)
+        if self._kept is None:
+            return {}
+        goal, now = self._kept.goal, epoch_seconds(self._clock)
+        running = {service: goal.running(reports, now) for service, reports in by_service.items()}
+        return {service: are_confirmed(each) for service, each in running.items() if _has_goal(each, goal, now)}
+
     def _occasion(self) -> object:
         state, leadership = self._log.state, self._log.leadership
         roots = state.roots_index, state.restored_index, state.revocation
@@ -159,6 +178,13 @@ class Surveyor:
             if (account := account_of(each.holder)).startswith("host "):
                 at = each.seen_at if isinstance(each, Reported) else int(each.at)
                 self._contacts[account] = min(now, max(at, self._contacts.get(account, 0)))
+                if isinstance(each, Reported):
+                    self._note_report(account.removeprefix("host "), each)
+
+    def _note_report(self, host_id: str, report: Reported) -> None:
+        known, key = self._reports.setdefault(host_id, {}), (report.service, report.reporter)
+        if known.get(key, report).at <= report.at:
+            known[key] = report
 
     async def _take(self) -> _Kept:
         self.taken += 1
@@ -172,6 +198,10 @@ class Surveyor:
         survey = Survey(replace(census, holdings=[]), evidence, timing, found)
         hosts = sorted((each for each in holdings if each.host_id), key=lambda each: each.last_contact)
         self._contacts = {f"host {each.host_id}": each.last_contact for each in hosts}
+        self._reports = {}
+        for holding in hosts:
+            for report in holding.reports:
+                self._note_report(holding.host_id, report)
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
         now, lasts = self._clock.monotonic(), _lasts(survey)
         earliest = now + min(_PAUSE_MAX, len(holdings) // _HOLDERS_PER_SECOND)
@@ -179,6 +209,10 @@ class Surveyor:
         until = max(earliest, now + lasts)
         self._kept = _Kept(survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until)
         return self._kept
+
+
+def _has_goal(running: list[Reported], goal: Goal, now: int) -> bool:
+    return bool(running) and all(goal.lacking(each) is None and each.not_after > now for each in running)
 
 
 def _since_last_change(state: CAState, now: int) -> int | None:

@@ -1,16 +1,21 @@
-// Section "Audit": recent changes and refusals.
+// Section "Audit": who has changed what. Refusals and automatic steps are folded, so that they hide no change by a person.
 
-import { answer, column, fill, h, table } from './dom.js';
+import { answer, column, fill, fold, h, table } from './dom.js';
 import { seen } from './live.js';
-import { stamp } from './words.js';
+import { date, plural, stamp } from './words.js';
 
-// The API derives an action from the name of a command. These are the words of the manual for it.
+const SHOWN = 8; // changes
+const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/;
+
+// Below cluster level 4, an entry has no summary, only the name of a stored command. These are the words of the manual for it.
 const WORDS = new Map(Object.entries({
   Aclbootstrap: 'Bootstrap ACLs',
   'Bootstrap acl': 'Bootstrap ACLs',
   Aclinitialize: 'Initialize ACLs',
   'Set aclmode': 'Set ACL mode',
   'Change aclmode': 'Set ACL mode',
+  'Begin revocation': 'Revoke',
+  'Drop links': 'Shorten the chains',
   Initialize: 'Initialize CA',
   'Set host': 'Set host or join token',
   'Prune roots': 'Remove old roots',
@@ -23,27 +28,45 @@ const FIELDS = /^(Acl\w+|Set aclmode|(?:Set|Delete) (?:token|policy|host|auth me
 
 const inWords = (action) => action.replace(FIELDS, '$1').replace(/^[^:,]+/, (name) => WORDS.get(name) ?? name);
 
+const isAutomatic = ({ Automatic, Token, Source }) => Automatic ?? !(Token || Source);
+
 export function drawAudit() {
   const { Server: server, Entries: entries } = seen.audit.data;
-  const refused = entries.filter(({ Allowed }) => !Allowed).length;
-  if (!entries.length) {
-    fill('audit', answer('No entries'), h('p', { class: 'soft' }, `No change and no refusal since ${server} started.`));
-    return;
-  }
-  fill('audit', answer(refused ? `${refused} refused` : 'None refused', `of the last ${entries.length} on ${server}`),
-    table('Recent entries', ['Action', 'Caller', 'Outcome', column('Time', 'n')], entries.map(row)));
+  const refused = entries.filter(({ Allowed }) => !Allowed), done = entries.filter(({ Allowed }) => Allowed);
+  const automatic = done.filter(isAutomatic), changes = done.filter((each) => !isAutomatic(each));
+  const folded = (id, found, name) => found.length > 0 && fold(`audit-${id}`, plural(found.length, name), list(`${name}s`, found));
+  fill('audit',
+    answer(plural(changes.length, 'change'), refused.length ? `${refused.length} refused` : 'none refused', `as the leader ${server} remembers`),
+    [changes.length ? list('Recent changes', changes.slice(0, SHOWN)) : h('p', { class: 'soft' }, `${server} remembers no change by a person.`),
+      folded('earlier', changes.slice(SHOWN), 'earlier change'), folded('refused', refused, 'refused request'),
+      folded('automatic', automatic, 'automatic step')]);
 }
 
-function refusal(permission) {
-  const [, method] = permission.match(/^login on (.*)/s) ?? [];
-  if (method === undefined) return `refused, needs ${permission}`;
-  return method === 'a host' ? 'refused: unknown host or invalid proof' : `refused: invalid JWT for ${method}`;
+/** Who has revoked what, as a sentence; empty if the leader does not remember it. */
+export function latestRevocation() {
+  const entry = seen.audit?.data?.Entries.find(({ Action, Summary }) => Summary && Action.startsWith('Begin revocation'));
+  return entry ? `${caller(entry)} ${entry.Summary} (${date(Date.parse(entry.At))}).` : '';
 }
+
+const list = (label, entries) => table(label, ['Who did what', column('From', 'far'), column('Time', 'n')], entries.map(row));
 
 function row(entry) {
   return h('tr', null,
-    h('th', { scope: 'row' }, inWords(entry.Action)),
-    h('td', null, entry.Token || 'automatic', ' ', h('span', { class: 'soft' }, entry.Source)),
-    h('td', { class: !entry.Allowed && 'warn' }, entry.Allowed ? 'done' : refusal(entry.Permission)),
+    h('th', { scope: 'row' }, h('b', null, caller(entry)), deed(entry)),
+    h('td', { class: 'far soft' }, entry.Source.replace(/:\d+$/, '')),
     h('td', { class: 'n' }, stamp(Date.parse(entry.At))));
+}
+
+function caller({ Token, Source, Allowed }) {
+  if (!Token && !Source && Allowed) return 'caserver';
+  if (!Token) return 'An unknown caller';
+  if (Token === 'anonymous') return 'A caller without a token';
+  return UUID.test(Token) ? `Token ${Token.slice(0, 8)}` : Token;
+}
+
+function deed({ Allowed, Action, Summary, Permission }) {
+  if (Allowed) return Summary ? ` ${Summary}` : `: ${inWords(Action)}`;
+  const [, method] = Permission.match(/^login on (.*)/s) ?? [];
+  const why = method === undefined ? `needs ${Permission}` : method === 'a host' ? 'unknown host or invalid proof' : `invalid JWT for ${method}`;
+  return [' was refused: ', why, h('small', null, inWords(Action))];
 }

@@ -35,6 +35,7 @@ function patchNode(old, next) {
   } else if (old.nodeType === Node.TEXT_NODE) {
     old.data = next.data;
   } else {
+    if (old.open && old.id === next.id) next.open = true; // the reader has unfolded it
     for (const { name } of [...old.attributes]) if (!next.hasAttribute(name)) old.removeAttribute(name);
     for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
     patch(old, ...next.childNodes);
@@ -59,6 +60,9 @@ export function table(label, columns, rows) {
   const heads = present(columns).map((each) => (each.nodeType ? each : column(each)));
   return h('table', { 'aria-label': label }, h('thead', null, h('tr', null, heads)), h('tbody', null, rows));
 }
+
+/** Content that the reader can unfold. */
+export const fold = (id, summary, ...content) => h('details', { id }, h('summary', null, summary), content);
 
 /** Call `task` once, when this function has not been called again for `ms` milliseconds. */
 export function settled(task, ms) {

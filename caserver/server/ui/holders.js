@@ -2,7 +2,7 @@
 
 import { serverTime } from './api.js';
 import { column, h, table } from './dom.js';
-import { DAY, relative, sentence } from './words.js';
+import { DAY, advice, relative, sentence } from './words.js';
 
 /** A holder that breaks within a day is as bad as one that fails; the alerts draw the same line. */
 export const toneOf = ({ IsFailing, IsAtRisk, BreaksAt }) =>
@@ -17,7 +17,7 @@ export function riskOf({ Risk, BreaksAt }) {
 /** Cause, consequence and remedy. */
 export const explained = (holder, subject = '') => [
   h('span', { class: toneOf(holder) }, subject ? `${subject}: ${holder.Problem}.` : sentence(holder.Problem)),
-  h('small', null, [riskOf(holder), sentence(holder.Remedy)].filter(Boolean).join(' ')),
+  h('small', null, [riskOf(holder), advice(holder.Remedy)].filter(Boolean).join(' ')),
 ];
 
 export const lastContact = (time) => (time ? relative(Math.min(Date.parse(time), serverTime() - 1)) : 'never');

@@ -5,12 +5,14 @@
 // leader. What only the leader knows then stays as it was.
 
 import { ask, hasToken } from './api.js';
+import { IS_LOCAL } from './program.js';
+import { ended } from './session.js';
 
-const AUDIT_ENTRIES = 8;
+const AUDIT_ENTRIES = 200; // all that the leader keeps: automatic ones must not displace the change of a person
 const WAIT = 30; // seconds of a blocking query; common proxies end a request after 60
 const PAUSE = 1e3; // after a failure
 const PULSE = 5e3; // between two looks at what has no index
-const REFUSED = 403;
+const REFUSED = 403, SERVER_ERROR = 500;
 
 /** Name of a part: its latest answer as { data, fault, status, number }. */
 export const seen = {};
@@ -20,14 +22,26 @@ const ofLeader = (path) => (hasLeader() ? path : `${path}?stale`);
 
 const paths = {
   ready: () => '/v1/status/ready',
-  token: () => '/v1/acl/token/self?stale',
+  token: () => !IS_LOCAL && '/v1/acl/token/self?stale', // the answer has the token
   health: () => ofLeader('/v1/operator/autopilot/health'),
   upgrade: () => '/v1/operator/upgrade?stale',
   roots: () => '/v1/connect/ca/roots?stale',
   forecast: () => ofLeader('/v1/connect/ca/forecast'),
   configuration: () => '/v1/connect/ca/configuration?stale',
+  partners: () => ofLeader('/v1/connect/ca/partners'),
+  jwt: () => '/v1/connect/ca/jwt-issuer?stale',
   audit: () => hasLeader() && `/v1/operator/audit?limit=${AUDIT_ENTRIES}`,
 };
+
+// Parts of features that a cluster may not use -> whether it does. An unused part is read again only after a change.
+const FEATURES = {
+  hosts: ({ Joined, JoinTokens }) => Joined + JoinTokens > 0,
+  partners: ({ Partners }) => Partners.length > 0,
+  jwt: ({ Enabled }) => Enabled,
+};
+const inUse = () => Object.keys(FEATURES).filter((part) =>
+  (seen[part]?.data ? FEATURES[part](seen[part].data) : !(seen[part]?.status < SERVER_ERROR)));
+const latestChange = () => JSON.stringify(seen.audit?.data?.Entries.find(({ Allowed }) => Allowed));
 
 let changed = () => {};
 let lastAnswer = 0, isLost = false, requests = 0;
@@ -64,13 +78,15 @@ async function receive(part, path, timeout) {
   if (answer && !(seen[part]?.number > number)) { // answers can overtake each other
     // Health and readiness have a document with status 429 or 503, too: bad news.
     const data = answer.data ?? (answer.status === REFUSED ? null : seen[part]?.data);
+    const before = latestChange();
     seen[part] = { data, status: answer.status, fault: answer.data ? '' : answer.text.split('\n')[0], number };
+    if (before && latestChange() !== before) load(...Object.keys(FEATURES));
   }
   changed();
   return answer;
 }
 
-/** Forget everything and begin again, because the token has changed. */
+/** Forget everything and begin again, because the token has changed or the session has ended. */
 export function restart() {
   for (const part of Object.keys(seen)) delete seen[part];
   restarting.abort();
@@ -78,10 +94,11 @@ export function restart() {
   changed();
 }
 
-/** Follow the server until the page is closed; `whenChanged` is called after each change. */
+/** Follow the server until the page is closed, or its session has ended; `whenChanged` is called after each change. */
 export async function follow(whenChanged) {
   changed = whenChanged;
-  for (;;) {
+  ended.addEventListener('abort', restart);
+  while (!ended.aborted) {
     load('ready', 'token');
     await Promise.all([followStatus(restarting.signal), followPulse(restarting.signal)]);
   }
@@ -100,8 +117,9 @@ async function followStatus(signal) {
     if (answer?.status === REFUSED) return; // and so would be the other parts
     if (answer?.ok) {
       const { Leader, Indexes } = answer.data;
-      if (Leader !== known.Leader) load('ready', 'health', 'upgrade', 'hosts');
+      if (Leader !== known.Leader) load('ready', 'health', 'upgrade', ...Object.keys(FEATURES));
       if (Indexes.Roots !== known.Indexes.Roots) load('ready', 'health', 'roots', 'forecast', 'configuration', 'audit');
+      if (Indexes.Roots !== known.Indexes.Roots && Leader === known.Leader) load(...inUse());
       const hasHolders = [known, answer.data].some(({ Rotation, Problems }) => Rotation || Problems?.length); // they have no index
       if (Indexes.Leaves !== known.Indexes.Leaves || hasHolders) load('leaves');
       if (answer.data.Failing !== known.Failing && Leader === known.Leader) load('hosts');
@@ -116,7 +134,7 @@ async function followPulse(signal) {
   while (!signal.aborted) {
     await pause(PULSE, signal);
     await isVisible();
-    load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit', 'hosts'] : ['roots']));
+    load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit', ...inUse()] : ['roots']));
     if (seen.status?.data?.Leader) load('forecast'); // it depends on the time and on the provider, too
   }
 }

@@ -3,6 +3,7 @@
 import { ask, hasToken, setToken } from './api.js';
 import { $, patch } from './dom.js';
 import { needsLogin, restart, seen } from './live.js';
+import { IS_LOCAL } from './program.js';
 
 const ACL_DISABLED = 401;
 
@@ -19,7 +20,7 @@ export function startLogin() {
 export function drawLogin() {
   const { data, status } = seen.token ?? {};
   const isUseless = !seen.token || (status === ACL_DISABLED && !needsLogin());
-  $('login').hidden = !hasToken() && isUseless;
+  $('login').hidden = IS_LOCAL || (!hasToken() && isUseless); // nobody may learn to type a token into a local port
   patch($('login'), hasToken() ? `Log out ${data?.Description || data?.AccessorID?.slice(0, 8) || ''}` : 'Log in');
 }
 

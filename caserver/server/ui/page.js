@@ -7,15 +7,18 @@ import { drawConfiguration, startConfiguration } from './configuration.js';
 import { $, fill, h, patch } from './dom.js';
 import { drawHosts, startHosts } from './hosts.js';
 import { contact, follow, needsLogin, seen } from './live.js';
+import { drawJWT } from './jwt.js';
 import { drawLogin, startLogin } from './login.js';
+import { drawPartners } from './partners.js';
 import { drawRoots } from './roots.js';
 import { drawRotation } from './rotation.js';
 import { outline, seal } from './seal.js';
 import { drawServers } from './servers.js';
 import { drawServices, startServices } from './services.js';
+import { ended } from './session.js';
 import { drawUpcoming } from './upcoming.js';
 import { verdict } from './verdict.js';
-import { MINUTE } from './words.js';
+import { MINUTE, respelled, withCode } from './words.js';
 
 // Section: the part of the API that it shows, and its function
 const SECTIONS = {
@@ -31,12 +34,18 @@ const ICON_COLOURS = { bad: '%23d3382c', warn: '%23c47a00', '': '%234a7fd6' };
 function draw() {
   drawHead();
   drawLogin();
+  if (ended.aborted) {
+    for (const column of document.querySelectorAll('.column')) column.remove(); // with a draft, which may hold secrets
+    return;
+  }
   drawRotation();
   drawHosts();
+  drawPartners();
+  drawJWT();
   for (const [id, [part, drawSection]] of Object.entries(SECTIONS)) {
     $(id).hidden = part !== 'roots' && needsLogin();
     if (seen[part]?.data) drawSection();
-    else fill(id, null, h('p', { class: 'soft' }, seen[part]?.fault || seen.status?.fault || 'Loading'));
+    else fill(id, null, h('p', { class: 'soft' }, respelled(seen[part]?.fault || seen.status?.fault || 'Loading')));
   }
 }
 
@@ -46,10 +55,10 @@ function drawHead() {
   const former = rotation && roots.find(({ ID }) => ID === rotation.FromRootID);
   $('title').className = tone;
   patch($('title'), title);
-  patch($('lead'), lead, commands.map((command) => h('code', null, command)));
+  patch($('lead'), withCode(lead), commands.map((command) => h('code', { class: 'command' }, respelled(command))));
   patch($('announcement'), title);
   patch($('place'), status && `${status.Datacenter}, server ${status.Node}`);
-  patch($('connection'), contact().isLost ? 'Disconnected' : contact().lastAnswer && 'Live');
+  patch($('connection'), contact().isLost || ended.aborted ? 'Disconnected' : contact().lastAnswer > 0 && 'Live');
   patch($('crest'), former && seal(former), active && seal(active));
   const share = rotation?.Services ? `${Math.floor((100 * rotation.Moved) / rotation.Services)} %, ` : '';
   document.title = `${share}${title} · ${status?.Datacenter ?? 'caserver'}`;

@@ -14,7 +14,7 @@ export function drawRoots() {
   fill('roots',
     active && answer(duration(active.notAfter - serverTime()), 'left of the active root'),
     table('Roots and their chains', ['Certificate', 'Issuer', 'Use', column('Expires', 'n')],
-      roots.map((root) => [rootRow(root, roots), (root.IntermediateCerts ?? []).map((pem) => chainRow(root, certificate(pem), roots))])));
+      roots.map((root) => [rootRow(root, roots), chainRows(root, roots)])));
 }
 
 function rootRow(root, roots) {
@@ -27,11 +27,17 @@ function rootRow(root, roots) {
     expiry(root.notAfter));
 }
 
-function chainRow(root, cert, roots) {
-  const isCrossSigned = cert.key === root.key;
+/** The root's own intermediates come first. The cross-signed certificates follow; each leads one root further back. */
+function chainRows(root, roots) {
+  const chain = (root.IntermediateCerts ?? []).map(certificate);
+  const first = chain.findIndex((cert) => roots.some(({ key }) => key === cert.key));
+  return chain.map((cert, i) => chainRow(root, cert, roots, first >= 0 && i >= first));
+}
+
+function chainRow(root, cert, roots, isCrossSigned) {
   return h('tr', { class: 'chain' },
     h('th', { scope: 'row', title: cert.subject }, isCrossSigned ? 'cross-signed certificate' : 'intermediate certificate'),
-    h('td', null, issuer(cert, isCrossSigned ? roots.filter((each) => each !== root) : [root, ...roots])),
+    h('td', null, issuer(cert, isCrossSigned ? roots.filter(({ key }) => key !== root.key && key !== cert.key) : [root, ...roots])),
     h('td', null, root.Active ? 'sent with leaves' : 'sent with old leaves'),
     expiry(cert.notAfter));
 }

@@ -2,8 +2,9 @@
 
 import { serverTime } from './api.js';
 import { rotationBand } from './charts.js';
-import { $, answer, fill } from './dom.js';
+import { $, answer, fill, h } from './dom.js';
 import { seen } from './live.js';
+import { partnersInRotation } from './partners.js';
 import { MINUTE, count, date, duration, plural } from './words.js';
 
 export function drawRotation() {
@@ -18,13 +19,15 @@ export function drawRotation() {
   const left = isLate ? `the rest by ${date(expires)}` : `about ${duration(due - now)} left`;
   const share = (number) => (services ? number / services : 1);
   const points = (isWanted) => rotation.Progress.filter(isWanted).map(({ At, Moved }) => [Date.parse(At), share(Moved)]);
+  const partners = partnersInRotation();
   fill('rotation',
     answer(`${Math.floor(100 * share(moved))} %`, `${count(moved)} of ${plural(services, 'service')} moved`,
       rotation.Unknown ? 'some holders are unknown' : !isDone && left),
-    rotationBand([
+    [rotationBand([
       ['New root active', Date.parse(rotation.StartedAt), 3],
       [isDone ? 'Services moved' : 'Expected to move', movedAt, 45],
       ['Old leaves expire', Math.max(movedAt, expires), 63],
       ['Old root is removed', Math.max(movedAt, expires, removed), 82],
-    ], isLate ? [[movedAt, 1]] : points(({ Moved }) => Moved > moved), points(({ Moved }) => Moved <= moved), now));
+    ], isLate ? [[movedAt, 1]] : points(({ Moved }) => Moved > moved), points(({ Moved }) => Moved <= moved), now),
+    partners && h('p', { class: 'note' }, partners)]);
 }

@@ -1,12 +1,12 @@
 // Section "Services": live leaves by service, with search.
 
-import { API, serverTime } from './api.js';
+import { serverTime } from './api.js';
 import { lifetime } from './charts.js';
 import { $, answer, column, fill, h, patch, settled, table } from './dom.js';
 import { problemTable } from './holders.js';
 import { load, seen, setPath } from './live.js';
 import { seal } from './seal.js';
-import { count, plural, relative, some, stamp } from './words.js';
+import { count, plural, relative, respelled, some, stamp } from './words.js';
 
 const PAGE = 15;
 const NAMED = 3; // denied services
@@ -40,7 +40,7 @@ export function drawServices() {
         denied.length > 0 && `${denied.length > NAMED ? count(denied.length) : denied.join(', ')} denied`)
       : answer('None yet'),
     list(found, roots));
-  drawProblems(found.Problems);
+  drawProblems(found.Problems ?? []);
 }
 
 function drawProblems(holders) {
@@ -64,7 +64,7 @@ function list({ Total: total, Matched: matched, Leaves: leaves, Unknown: unknown
   if (!total) {
     return [
       h('p', null, 'No service has requested a leaf yet. Try one:'),
-      h('p', null, h('code', null, `curl ${API}/v1/agent/connect/ca/leaf/web`)),
+      h('p', null, h('code', null, respelled('caserver connect ca leaf web'))),
     ];
   }
   if (!matched) {

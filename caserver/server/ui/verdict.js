@@ -1,32 +1,38 @@
 // One sentence for the whole page: how the CA is, and whether somebody has to act.
 
 import { serverTime } from './api.js';
+import { latestRevocation } from './audit.js';
 import { riskOf, toneOf } from './holders.js';
 import { contact, needsLogin, seen } from './live.js';
+import { partnerProblem } from './partners.js';
+import { IS_LOCAL } from './program.js';
+import { ended } from './session.js';
 import { urgency } from './upcoming.js';
-import { behind, date, plural, relative, sentence } from './words.js';
+import { advice, behind, date, plural, relative, respelled } from './words.js';
 
 /** Return [tone, title, explanation, commands]. The first thing that applies wins; nothing is called healthy without evidence. */
 export function verdict() {
+  if (ended.aborted) return ['', ...ended.reason];
   const outage = unreachable() ?? unready();
   return revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? holders() ?? degraded()
-    ?? unknown() ?? rotating() ?? healthy();
+    ?? unknown() ?? rotating() ?? partners() ?? healthy();
 }
 
 /** Here and in `compromised`, an outage keeps the title, because it prevents the withdrawal. */
 function revoking(outage) {
   if (!seen.ready?.data?.Degraded.some(({ Code }) => Code === 'RevocationUnfinished')) return null;
-  const advice = `Services still accept the stolen leaves. ${behind(seen.status?.data?.Rotation)} Unless it is running, run:`;
-  return ['bad', outage?.[1] ?? 'Finish the revocation', `${outage?.[2] ?? ''} ${advice}`, ['caserver connect ca revoke -continue']];
+  const todo = `${latestRevocation()} Services may still accept the stolen leaves. ${behind(seen.status?.data?.Rotation)} `
+    + 'If the command is no longer running, run:';
+  return ['bad', outage?.[1] ?? 'Finish the revocation', `${outage?.[2] ?? ''} ${todo}`, ['caserver connect ca revoke -continue']];
 }
 
 function compromised(outage) {
   const status = seen.status?.data, roots = status?.Roots.filter(({ DistrustedAt }) => DistrustedAt) ?? [];
   const problem = !status && seen.ready?.data?.Degraded.find(({ Code }) => Code === 'RootDistrusted'); // needs no login
   if (!roots.length && !problem) return null;
-  const advice = problem ? sentence(problem.Reason).slice(0, -1) // it ends with the command
+  const todo = problem ? advice(problem.Reason).slice(0, -1) // it ends with the command
     : `Proxies accept leaves that the compromised key signs. ${behind(status.Rotation)} To remove the root, run:`;
-  return ['bad', outage?.[1] ?? 'Withdraw the compromised root', `${outage?.[2] ?? ''} ${advice}`,
+  return ['bad', outage?.[1] ?? 'Withdraw the compromised root', `${outage?.[2] ?? ''} ${todo}`,
     roots.map(({ ID }) => `caserver connect ca withdraw ${ID}`)];
 }
 
@@ -34,7 +40,7 @@ function unreachable() {
   const { lastAnswer, isLost } = contact();
   if (isLost) {
     const shown = lastAnswer ? `The page shows the state of ${date(lastAnswer)}. ` : '';
-    return ['bad', 'This server does not answer', `${shown}Trying again.`];
+    return ['bad', IS_LOCAL ? 'No server answers' : 'This server does not answer', `${shown}Trying again.`];
   }
   return seen.ready ? null : ['', 'Connecting', ''];
 }
@@ -42,7 +48,7 @@ function unreachable() {
 function unready() {
   const { Ready: ready, Degraded: problems } = seen.ready.data;
   const conflict = problems.find(({ Code }) => Code === 'IncompatibleRelease');
-  if (conflict && !ready) return ['bad', 'This server cannot work with the others', `${conflict.Reason}.`];
+  if (conflict && !ready) return ['bad', 'This server cannot work with the others', `${respelled(conflict.Reason)}.`];
   if (seen.status?.data?.Leader === '' || problems.some(({ Code }) => Code === 'NoLeader')) {
     return ['bad', 'No leader', 'Connections between services go on, and cached leaves are still served. '
       + 'New leaves and changes wait until a majority of the servers is connected.'];
@@ -62,7 +68,7 @@ function expiring() {
   const event = seen.forecast?.data?.Events.find(urgency);
   if (!event) return null;
   const end = Date.parse(event.ExpiresAt), verb = end > serverTime() ? 'expires' : 'expired';
-  return [urgency(event), `${event.Subject} ${verb} ${relative(end)}`, sentence(event.Problem || event.Action)];
+  return [urgency(event), `${event.Subject} ${verb} ${relative(end)}`, advice(event.Problem || event.Action)];
 }
 
 function holders() {
@@ -70,7 +76,7 @@ function holders() {
   if (!first) return null;
   const total = failing || atRisk, name = `${first.Service} on ${first.Holder}`;
   const title = failing ? plural(total, 'holder fails', 'holders fail') : `${plural(total, 'holder is', 'holders are')} at risk`;
-  const lead = [`${name}: ${first.Problem}.`, riskOf(first), sentence(first.Remedy)].filter(Boolean).join(' ');
+  const lead = [`${name}: ${first.Problem}.`, riskOf(first), advice(first.Remedy)].filter(Boolean).join(' ');
   return [[first, ...others].some((each) => toneOf(each) === 'bad') ? 'bad' : 'warn', title, lead];
 }
 
@@ -85,20 +91,25 @@ function unknown() {
   const parts = ['status', 'health', 'forecast'];
   if (parts.every((part) => seen[part]?.data)) return null;
   const fault = parts.map((part) => seen[part]?.fault).find(Boolean);
-  return fault ? ['', 'This server is ready', sentence(fault)] : ['', 'Connecting', ''];
+  return fault ? ['', 'This server is ready', advice(fault)] : ['', 'Connecting', ''];
 }
 
 function rotating() {
   const rotation = seen.status.data.Rotation;
   if (!rotation) return null;
-  if (rotation.Stalled) return ['warn', 'The rotation is stalled', `${sentence(rotation.Stalled)} The old root stays trusted.`];
+  if (rotation.Stalled) return ['warn', 'The rotation is stalled', `${advice(rotation.Stalled)} The old root stays trusted.`];
   if (!rotation.CrossSigned && rotation.Moved < rotation.Services) {
     return ['warn', 'Rotation in progress', 'The new root is not cross-signed. Services reject new leaves until they have fetched it.'];
   }
   const until = rotation.OldRootRemovedAt ? ` until ${date(Date.parse(rotation.OldRootRemovedAt))}` : '';
   const done = rotation.Unknown ? 'Some holders of old leaves are unknown' : 'All services use the new root';
   const title = rotation.Moved < rotation.Services ? 'Rotation in progress' : done;
-  return ['', title, `The old root is trusted${until}. ${behind(rotation) || nextAction()}`];
+  return ['', title, `The old root is trusted${until}. ${behind(rotation) || partnerProblem() || nextAction()}`];
+}
+
+function partners() {
+  const problem = partnerProblem();
+  return problem ? ['warn', 'A partner is not up to date', problem] : null;
 }
 
 function healthy() {
@@ -107,11 +118,11 @@ function healthy() {
 }
 
 function nextAction() {
-  if (seen.upgrade?.data?.Hint) return sentence(seen.upgrade.data.Hint);
+  if (seen.upgrade?.data?.Hint) return advice(seen.upgrade.data.Hint);
   const next = seen.forecast.data.Events.find(({ Automatic }) => !Automatic);
   if (!next) return 'No action needed.';
   const due = Date.parse(next.ActAt);
-  return due > serverTime() ? `The next action is due ${relative(due)}.` : sentence(next.Action);
+  return due > serverTime() ? `The next action is due ${relative(due)}.` : advice(next.Action);
 }
 
-const reasons = (problems) => [...new Set(problems.map(({ Reason }) => sentence(Reason)))].join(' ');
+const reasons = (problems) => [...new Set(problems.map(({ Reason }) => advice(Reason)))].join(' ');

@@ -74,6 +74,12 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     warnings: Annotated[tuple[str, ...], Meta(description="After a write with Shared: the other owners.")] = ()
     last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
     problems: Annotated[tuple[Straggler, ...], Meta(description="In lists: its services that fail or are behind.")] = ()
+    confirmed: Annotated[
+        tuple[str, ...], Meta(description="In the status: its services whose programs use the present roots and leaf.")
+    ] = ()
+    written: Annotated[
+        tuple[str, ...], Meta(description="In the status: its services that have them only in files.")
+    ] = ()
 
     @classmethod
     def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:

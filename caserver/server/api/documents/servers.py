@@ -382,6 +382,8 @@ class AuditEntry(Document, frozen=True):
     permission: Annotated[str, Meta(description="What a refused caller lacks.")]
     action: str
     allowed: bool
+    summary: Annotated[str, Meta(description="What the caller did, with names; may be empty.")]
+    automatic: Annotated[bool, Meta(description="Made by the server itself, or a step of a revocation.")]
 
     @classmethod
     def of(cls, event: RecentEvent, acl: ACLState) -> AuditEntry:
@@ -394,6 +396,8 @@ class AuditEntry(Document, frozen=True):
             permission=event.needs,
             action=event.action,
             allowed=not event.needs,
+            summary=event.summary or "",
+            automatic=not event.needs and bool(event.is_step or not (event.accessor or event.address)),
         )
 
 

@@ -87,6 +87,14 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     return replace(HostAnswer.of(host), last_contact=instant(contact) if contact else None, problems=problems)
 
 
+def _with_reports(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
+    """Add the services without a problem, too. The absence of a problem alone does not show that a host has reported."""
+    listed, in_effect = _listed(node, survey, host), node.surveyor.in_effect(host.id)
+    fine = sorted(in_effect.keys() - {each.service for each in listed.problems})
+    confirmed = tuple(each for each in fine if in_effect[each])
+    return replace(listed, confirmed=confirmed, written=tuple(each for each in fine if not in_effect[each]))
+
+
 async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     """Count the hosts that fail, are silent, or share their host key with another machine.
 
@@ -117,7 +125,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
         doubt=silence_doubt(acl, now) if silent else "",
         failing=len(failing),
         matched=len(found),
-        hosts=tuple(_listed(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
+        hosts=tuple(_with_reports(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
     )
     return acl_reply(node, call, document, acl)
 

@@ -108,6 +108,11 @@ def weigh(state: CAState, census: Census, goal: Goal, timing: Timing, *, going: 
     return scale.evidence
 
 
+def are_confirmed(running: Iterable[Reported]) -> bool:
+    """Return whether the programs of a holder use what these reports say. Otherwise it is only in their files."""
+    return all(each.confirmed and not each.is_last for each in running)
+
+
 def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing, delivered: Collection[str]) -> None:
     """Add the partners that may trust this cluster. The operator has given a new file to the ``delivered`` ones."""
     found = list[Finding]()
@@ -239,7 +244,7 @@ class _Scale:
         evidence.unchecked += any(each.unchecked for each in running)
         if has_silent:
             evidence.unable += 1
-        elif all(each.confirmed and not each.is_last for each in running):
+        elif are_confirmed(running):
             evidence.confirmed += 1
         else:
             evidence.written += 1

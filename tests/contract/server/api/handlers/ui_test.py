@@ -24,7 +24,10 @@ async def test_the_page_and_everything_that_it_loads_is_served() -> None:
         kinds = {name: (await world.fetch("GET", f"/ui/{name}")).headers["Content-Type"] for name in loaded}
 
     assert page.headers["Content-Type"] == "text/html; charset=utf-8"
-    assert {*kinds, "index.html"} == {file.name for file in UI.iterdir()}, "a file is missing, or nothing uses it"
+    generated = "program.js"
+    assert {*kinds, "index.html"} == {generated, *(file.name for file in UI.iterdir())}, (
+        "a file is missing, or nothing uses it"
+    )
     assert {kind for name, kind in kinds.items() if name.endswith(".js")} == {"text/javascript; charset=utf-8"}
     assert kinds["page.css"] == "text/css; charset=utf-8"
 

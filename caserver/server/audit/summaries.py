@@ -1,0 +1,153 @@
+"""Says in a few words what a change did, for people: "deleted host web-1". Pure functions.
+
+Names are looked up when the change is made, because the state no longer has a deleted host or token afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple, get_args
+
+from caserver.server.audit.changes import ROUTINE
+from caserver.server.state.machine.revocation import is_unfinished
+from caserver.server.state.machine.rows import require_rows
+from caserver.server.state.stored import commands as c
+from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.model import CAState, Stolen
+
+# {it} is the name of the object. {saved} is "created" or "changed".
+_WORDS: Mapping[type[c.Command], str] = {
+    **dict.fromkeys((c.Initialize, c.InitializeWithDomain), "initialized the CA"),
+    **dict.fromkeys((c.BeginChange, c.BeginReturn), "began a change of the CA"),
+    **dict.fromkeys((c.SetIntermediate, c.SetOwnIntermediate), "renewed the intermediate certificate"),
+    c.SetConfiguration: "changed the configuration",
+    c.ActivateRoot: "rotated the root",
+    c.AbortChange: "gave up a change of the CA",
+    c.EndCleanup: "ended a cleanup at a former provider",
+    c.SetPendingKey: "created the key for a CSR",
+    c.SetCSR: "created a CSR for an external CA",
+    c.PruneRoots: "removed an old root from the trust bundle",
+    c.DistrustRoot: "marked an old root as compromised",
+    c.DropLinks: "removed cross-signed certificates from the chains",
+    c.BeginRevocation: "revoked {it}",
+    c.EndRevocation: "finished the revocation",
+    c.Reseal: "sealed the stored keys with the new cluster secret",
+    c.RestoreCommit: "restored a backup",
+    c.RaiseLevel: "raised the cluster level",
+    c.SetJWTSettings: "changed the settings of JWT-SVIDs",
+    c.AddJWTKeys: "published a new key for JWT-SVIDs",
+    c.SetDenied: "allowed service {it} again",
+    c.SetServiceGrant: "changed the names or the leaf lifetime of service {it}",
+    c.RenewService: "ordered new leaves for service {it}",
+    c.AddPartner: "added partner {it}",
+    c.SetPartnerServices: "changed the services of partner {it}",
+    c.RemovePartner: "removed partner {it}",
+    c.RefreshPartner: "fetched an update from partner {it}",
+    c.ACLInitialize: "initialized ACLs",
+    c.ACLBootstrap: "created a management token with the bootstrap secret",
+    c.SetACLMode: "changed the ACL mode",
+    c.SetToken: "{saved} token {it}",
+    c.DeleteToken: "deleted token {it}",
+    c.SetPolicy: "{saved} policy {it}",
+    c.DeletePolicy: "deleted policy {it}",
+    c.SetAuthMethod: "{saved} auth method {it}",
+    c.DeleteAuthMethod: "deleted auth method {it}",
+    c.SetBindingRule: "{saved} a binding rule of auth method {it}",
+    c.DeleteBindingRule: "deleted a binding rule of auth method {it}",
+    c.SetHost: "{saved} {it}",
+    c.DeleteHost: "deleted {it}",
+}
+require_rows(
+    "the summaries of changes",
+    declared=(each.__name__ for each in get_args(c.Command)),
+    rows=(each.__name__ for each in (*ROUTINE, *_WORDS)),
+)
+_STEPS_OF_REVOCATION = (c.ActivateRoot, c.DistrustRoot, c.DropLinks, c.PruneRoots, c.EndRevocation)
+
+
+class Summary(NamedTuple):
+    """A change in words."""
+
+    text: str  # continues the name of the caller
+    is_step: bool = False  # of a revocation: `revoke` sends these requests by itself
+
+
+def summary(command: c.Command, before: CAState, after: CAState) -> Summary:
+    """Return what a command has done."""
+    old = _name(command, before)
+    new = "" if isinstance(command, c.BeginRevocation) else _name(command, after)
+    text = _words(command, before).format(it=new or old, saved="changed" if old else "created")
+    return Summary(text, isinstance(command, _STEPS_OF_REVOCATION) and is_unfinished(before))
+
+
+def _words(command: c.Command, before: CAState) -> str:
+    """Return the words for a command. Some commands can also do the opposite of their usual effect."""
+    match command:
+        case c.SetDenied(denied=True):
+            return "denied new leaves to service {it}"
+        case c.SetPendingKey(key=None):
+            return "discarded the CSR"
+        case c.SetJWTSettings(settings=None):
+            return "turned JWT-SVIDs off"
+        case c.SetJWTSettings(former=None):
+            return "turned JWT-SVIDs on"
+        case c.AddJWTKeys(rotates=True) if before.jwt and before.jwt.keys:
+            return "rotated the key of JWT-SVIDs"
+        case _:
+            return _WORDS[type(command)]
+
+
+def _name(command: c.Command, state: CAState) -> str:
+    """Return the name of the object of a command; empty if the state does not have that object."""
+    match command:
+        case c.BeginRevocation():
+            return _stolen(command.stolen, state)
+        case c.SetDenied() | c.SetServiceGrant() | c.RenewService():
+            return command.service
+        case c.AddPartner() | c.SetPartnerServices() | c.RemovePartner() | c.RefreshPartner():
+            return command.trust_domain
+        case c.SetHost() | c.DeleteHost():
+            return _host(state.acl.host(command.host.id if isinstance(command, c.SetHost) else command.host_id))
+        case c.SetToken() | c.DeleteToken():
+            return _token(state, command.token.accessor_id if isinstance(command, c.SetToken) else command.accessor_id)
+        case _:
+            return _rule_name(command, state)
+
+
+def _rule_name(command: c.Command, state: CAState) -> str:
+    acl = state.acl
+    match command:
+        case c.SetPolicy() | c.DeletePolicy():
+            policy = acl.policies.get(command.policy.id if isinstance(command, c.SetPolicy) else command.policy_id)
+            return policy.name if policy else ""
+        case c.SetAuthMethod() | c.DeleteAuthMethod():
+            method = acl.auth_method(command.method.name if isinstance(command, c.SetAuthMethod) else command.name)
+            return method.name if method else ""
+        case c.SetBindingRule() | c.DeleteBindingRule():
+            rule = acl.binding_rules.get(command.rule.id if isinstance(command, c.SetBindingRule) else command.rule_id)
+            return rule.auth_method if rule else ""
+        case _:
+            return ""
+
+
+def _stolen(stolen: Stolen, state: CAState) -> str:
+    if stolen.kind == "host":
+        return _host(state.acl.host(stolen.id)) or f"host {stolen.name or stolen.id}"
+    if stolen.kind == "token":
+        return f"token {_token(state, stolen.id) or stolen.id}"
+    return str(stolen)
+
+
+def _host(host: Host | None) -> str:
+    if host is None:
+        return ""
+    name = host.name or (f"“{host.description}”" if host.description else "")
+    if host.expires_at is None:
+        return f"host {name or host.id}"
+    return f"a join string for {f'host {name}' if name else ', '.join(host.services) or 'a host'}"
+
+
+def _token(state: CAState, accessor_id: str) -> str:
+    if (token := state.acl.tokens.get(accessor_id)) is None:
+        return ""
+    return f"“{token.description}”" if token.description else accessor_id
