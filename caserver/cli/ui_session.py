@@ -20,11 +20,14 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
+from caserver.cli.failover import Failover
 from caserver.cli.output import complain, say
 from caserver.cli.ui_gateway import ADDRESS, LINK_LIFETIME, Gateway
-from caserver.client import Client
+from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.common.text.quoting import without_password
 
 _REDIRECT = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="0;url={link}">
@@ -35,7 +38,35 @@ _REDIRECT = """<!doctype html>
 def run(client: Client, datacenter: str, environ: Mapping[str, str], *, may_open: bool) -> None:
     """Serve the page until a signal ends the command."""
     logging.getLogger("aiohttp.server").disabled = True  # another user's malformed requests must not reach the terminal
-    asyncio.run(_Session(client, datacenter, environ, _browser(environ) if may_open else []).run())
+    asyncio.run(_Session(_SharedFailover(client), datacenter, environ, _browser(environ) if may_open else []).run())
+
+
+class _SharedFailover(Failover):
+    """Calls the servers of a command from several threads, for hours.
+
+    Each call opens a new connection, because a server that hangs then fails within seconds, at the handshake.
+    """
+
+    def __init__(self, client: Client) -> None:
+        first, *others = client._servers if isinstance(client, Failover) else [client._settings]  # noqa: SLF001 - not offered to programs
+        super().__init__(first, [each.address for each in others], lambda server: server)
+        self._reads.calls_max = 0
+        self._reported: set[str] = set()
+
+    def call(self, method: str, path: str, *, query: Mapping[str, str] | None = None, **others: Any) -> Answer:
+        """Like ``Failover.call``. If a blocking query fails, the next server answers at once: the failure is a change."""
+        if query and "index" in query:
+            with suppress(ClientError):
+                return Client(self._servers[0]).call(method, path, query=query)
+            query = {name: value for name, value in query.items() if name != "index"}
+        return super().call(method, path, query=query, **others)
+
+    def _leave(self, server: ClientSettings, error: ClientError, *, is_last: bool) -> None:
+        """Try this server last from now on. Warn only once: the page goes on asking during an outage, and shows that outage."""
+        self._servers = [*(each for each in self._servers if each is not server), server]
+        if server.address not in self._reported:
+            self._reported.add(server.address)
+            complain(f"Warning: {without_password(server.address)} failed: {' '.join(str(error).split())}")
 
 
 class _Session:

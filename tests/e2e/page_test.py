@@ -12,21 +12,22 @@ from email.utils import format_datetime
 from pathlib import Path
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.client import Client, ClientSettings
+from caserver.commands import RENAMED, with_short_names
 from caserver.pki.host_proof import make_proof
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
-from tests.testkit.programs.browser import CHROMIUM, running_browser
+from tests.testkit.programs.browser import CHROMIUM, check_accessibility, running_browser
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 
 SERVICES = 40
+ROOTS = "/v1/connect/ca/roots"
 ROTATE = "/v1/connect/ca/rotate"
 NEWEST = {"Cache-Control": "must-revalidate"}
 
@@ -64,16 +65,6 @@ def opened(browser: Browser, node: Node, *, log_in: bool = True, token: str = MA
     yield page
     page.close()
     assert not faults
-
-
-def check_accessibility(page: Page) -> None:
-    """Look for violations of accessibility rules in the light design, and of those on colours in the dark one."""
-    page.emulate_media(color_scheme="dark")
-    dark = Axe().run(page, options={"runOnly": ["color-contrast"]})
-    page.emulate_media(color_scheme="light")
-    light = Axe().run(page)
-    assert not dark.violations_count, dark.generate_report()
-    assert not light.violations_count, light.generate_report()
 
 
 def test_without_a_token_only_public_facts_are_shown(cluster: Cluster, browser: Browser) -> None:
@@ -182,6 +173,49 @@ def test_a_long_issuer_stays_in_its_column(cluster: Cluster, browser: Browser) -
         page.unroute_all(behavior="wait")
 
 
+def test_every_link_of_a_chain_is_called_cross_signed(tmp_path: Path, browser: Browser) -> None:
+    with Cluster(tmp_path, ["n1"], dev=True).start_ready() as cluster:
+        node = cluster.nodes[0]
+        for _ in range(2):
+            node.get("/v1/agent/connect/ca/leaf/web", headers=NEWEST).json()
+            node.put(ROTATE).json()
+        assert max(len(each["IntermediateCerts"] or ()) for each in node.get(ROOTS).json()["Roots"]) == 2
+        with opened(browser, node, log_in=False) as page:
+            expect(page.locator("#roots .chain th")).to_have_text(["cross-signed certificate"] * 3)
+
+
+def test_unused_features_are_hidden_and_not_polled(cluster: Cluster, browser: Browser) -> None:
+    with opened(browser, cluster.nodes[0]) as page:
+        with page.expect_response("**/v1/operator/upgrade*"):
+            expect(page.get_by_role("region", name="Audit")).to_contain_text("automatic step")
+        asked: list[str] = []
+        page.on("request", lambda request: asked.append(request.url))
+        with page.expect_response("**/v1/operator/upgrade*"):
+            pass
+
+        assert not [each for each in asked if "partners" in each or "jwt-issuer" in each]
+        for name in ("Partners", "JWT-SVIDs"):
+            expect(page.get_by_role("region", name=name)).to_be_hidden()
+
+
+def test_without_the_permission_for_hosts_the_rest_is_shown(cluster: Cluster, browser: Browser) -> None:
+    node = cluster.nodes[0]
+    node.put("/v1/acl/policy", {"Name": "look", "Rules": 'operator = "read"'}, token=MANAGEMENT).json()
+    token = node.put("/v1/acl/token", {"Policies": [{"Name": "look"}]}, token=MANAGEMENT).json()["SecretID"]
+    with opened(browser, node, token=token) as page:
+        expect(page.get_by_role("region", name="Hosts")).to_contain_text("needs the permission acl:read")
+        expect(page.get_by_role("region", name="Audit")).to_contain_text("created policy look")
+        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is healthy")
+
+
+def test_commands_get_their_short_names_as_on_the_command_line(cluster: Cluster, browser: Browser) -> None:
+    messages = [f"run: caserver {each} -x" for each in RENAMED] + ["see `connect ca partner list`", "the agent runs"]
+    respell = "async (texts) => texts.map((await import('./words.js')).respelled)"
+    quoted = 'no host has the name "caserver acl host list"'
+    with opened(browser, cluster.nodes[0], log_in=False) as page:
+        assert page.evaluate(respell, [*messages, quoted]) == [*map(with_short_names, messages), quoted]
+
+
 def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Browser) -> None:
     with opened(browser, cluster.nodes[1]) as page:
         configuration = page.get_by_role("region", name="Configuration")
@@ -197,7 +231,7 @@ def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Bro
         apply.click()
         expect(configuration.get_by_role("definition").filter(has_text="24h")).to_be_visible()
         expect(page.locator("#draft")).to_have_value("")  # it may hold secrets
-        expect(page.get_by_role("region", name="Audit")).to_contain_text("Set configuration: LeafCertTTL")
+        expect(page.get_by_role("region", name="Audit")).to_contain_text("changed the configuration: LeafCertTTL")
 
 
 def test_an_expiry_in_ten_years_needs_no_action(cluster: Cluster, browser: Browser) -> None:
@@ -207,21 +241,27 @@ def test_an_expiry_in_ten_years_needs_no_action(cluster: Cluster, browser: Brows
         expect(upcoming.get_by_role("columnheader").first).to_have_text("By hand")
 
 
-def test_changes_of_access_control_have_the_words_of_the_manual(tmp_path: Path, browser: Browser) -> None:
+def test_the_audit_says_who_did_what_and_folds_automatic_steps(tmp_path: Path, browser: Browser) -> None:
     with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": {"enabled": True}}).start_ready() as cluster:
         node = cluster.nodes[0]
         token = node.put("/v1/acl/bootstrap").json()["SecretID"]
         node.put("/v1/acl/join-token", {"Services": ["web"]}, token=token).json()
         node.put("/v1/acl/token", {"Description": "web"}, token=token).json()
         with opened(browser, node, token=token) as page:
-            expect(page.get_by_role("region", name="Audit")).to_contain_text("None refused")  # nor the page itself
+            expect(page.get_by_role("region", name="Audit")).to_contain_text("none refused")  # nor the page itself
             expect(page.get_by_role("region", name="Servers")).to_contain_text("Automatic backups are off on n1.")
-            actions = page.get_by_role("region", name="Audit").get_by_role("rowheader")
-            expect(actions.first).to_be_visible()
-            shown = set(actions.all_inner_texts())
-
-    assert {"Bootstrap ACLs", "Set host or join token", "Set token", "Initialize ACLs"} <= shown
-    assert [each for each in shown if "acl" in each.replace("ACL", "").lower()] == []
+            audit = page.get_by_role("region", name="Audit")
+            expect(audit.get_by_role("rowheader")).to_have_text(
+                [
+                    re.compile(r"^Bootstrap Token.* created token “web”$"),
+                    re.compile(r"^Bootstrap Token.* created a join string for web$"),
+                    "A caller without a token created a management token with the bootstrap secret",
+                ]
+            )
+            audit.get_by_text("automatic steps").click()
+            node.put("/v1/acl/token", {"Description": "caserver connect ca rotate <b>"}, token=token).json()
+            expect(audit.get_by_role("rowheader").first).to_contain_text("“caserver connect ca rotate <b>”")
+            expect(audit.get_by_role("rowheader", name="caserver initialized ACLs")).to_be_visible()  # still unfolded
 
 
 def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: Browser) -> None:
@@ -233,8 +273,8 @@ def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: B
 
     with opened(browser, node) as page:
         hosts = page.get_by_role("region", name="Hosts")
-        expect(hosts.get_by_role("rowheader")).to_have_text("web-1 calls itself <b>ca1</b>")
-        expect(hosts.get_by_role("cell")).to_have_text([re.compile("^127"), "web", "9.9", re.compile("ago$")])
+        expect(hosts.get_by_role("rowheader")).to_have_text("web-1127.0.0.1, release 9.9, calls itself <b>ca1</b>")
+        expect(hosts.get_by_role("cell")).to_have_text(["web no report", re.compile("ago$")])
         hosts.get_by_role("searchbox").fill("db")
         expect(hosts).to_contain_text("No host matches")
 
@@ -262,6 +302,7 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
             (tmp_path / "repaired").touch()
             expect(title).to_have_text("The CA is healthy", timeout=60_000)
             expect(page.locator("main")).not_to_contain_text("Correct the command")
+            expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 files written")
     assert (
         run_cli("acl", "host", "delete", "-name=shop-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode
         == 0
@@ -340,7 +381,7 @@ def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, brows
         node.get(leaf, token=MANAGEMENT).json()
         node.put("/v1/connect/ca/distrust", token=MANAGEMENT).json()
         with opened(browser, node, log_in=False) as page:
-            expect(page.locator("#lead")).to_contain_text(f"caserver connect ca withdraw {root}")
+            expect(page.locator("#lead")).to_contain_text(f"caserver roots withdraw {root}")
         with opened(browser, node) as page:
             title, services = page.get_by_role("heading", level=1), page.get_by_role("region", name="Services")
             expect(page.locator("#lead")).to_contain_text("Still on an old root: batch on token")
@@ -348,13 +389,13 @@ def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, brows
             node.get(leaf, token=MANAGEMENT, headers=NEWEST).json()
             expect(services).not_to_contain_text("behind")
             expect(title).to_have_text("Withdraw the compromised root")
-            expect(page.locator("#lead code")).to_have_text(f"caserver connect ca withdraw {root}")
+            expect(page.locator("#lead code")).to_have_text(f"caserver roots withdraw {root}")
             node.put(f"/v1/connect/ca/withdraw?root={root}", token=MANAGEMENT).json()
             expect(title).to_have_text("The CA is healthy")
             expect(page.locator("main")).not_to_contain_text("No action needed")  # the root must be replaced one day
             node.put("/v1/connect/ca/revoke?service=batch", token=MANAGEMENT).json()
             expect(title).to_have_text("Finish the revocation")
-            expect(page.locator("#lead code")).to_have_text("caserver connect ca revoke -continue")
+            expect(page.locator("#lead code")).to_have_text("caserver revoke -continue")
 
 
 def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster, browser: Browser) -> None:

@@ -21,7 +21,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
 from caserver.server.audit.changes import ROUTINE, described
 from caserver.server.audit.recent import RecentEvents
-from caserver.server.audit.summaries import Summary, summary
+from caserver.server.audit.summaries import Summary, summary, summary_of_peer
 from caserver.server.audit.trail import Trail
 from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignForClients
@@ -109,7 +109,7 @@ class Audit:
 
     def changed_by_caller(self, fields: Mapping[str, object]) -> None:
         """Write a change that the current request made without a command."""
-        self.changed(_caller.get()[1], fields)
+        self.changed(_caller.get()[1], fields, summary_of_peer(fields))
 
     @property
     def blocked_by(self) -> str | None:

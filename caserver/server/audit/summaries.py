@@ -80,6 +80,12 @@ def summary(command: c.Command, before: CAState, after: CAState) -> Summary:
     return Summary(text, isinstance(command, _STEPS_OF_REVOCATION) and is_unfinished(before))
 
 
+def summary_of_peer(fields: Mapping[str, object]) -> Summary | None:
+    """Return what a change of the list of servers has done, from the fields of its line; None if its outcome is unknown."""
+    verb = {"AddPeer": "added", "RemovePeer": "removed"}.get(str(fields["operation"]))
+    return Summary(f"{verb} server {fields['peer']}") if verb and "outcome" not in fields else None
+
+
 def _words(command: c.Command, before: CAState) -> str:
     """Return the words for a command. Some commands can also do the opposite of their usual effect."""
     match command:

@@ -6,7 +6,8 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from playwright.sync_api import Browser, sync_playwright
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, sync_playwright
 
 CHROMIUM = shutil.which("chromium")  # Debian's package
 
@@ -20,3 +21,13 @@ def running_browser() -> Iterator[Browser]:
             yield browser
         finally:
             browser.close()
+
+
+def check_accessibility(page: Page) -> None:
+    """Look for violations of accessibility rules in the light design, and of those on colours in the dark one."""
+    page.emulate_media(color_scheme="dark")
+    dark = Axe().run(page, options={"runOnly": ["color-contrast"]})
+    page.emulate_media(color_scheme="light")
+    light = Axe().run(page)
+    assert not dark.violations_count, dark.generate_report()
+    assert not light.violations_count, light.generate_report()

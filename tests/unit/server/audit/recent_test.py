@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
 from caserver.server.audit.recent import KEPT, RecentEvents
+from caserver.server.audit.summaries import Summary
 from caserver.server.operations.cluster import AuditRead, ReadAudit, RecentEvent
 from tests.testkit.doubles.fakes import ManualClock
 
@@ -60,3 +63,16 @@ async def test_refusals_do_not_displace_changes() -> None:
     assert (found[0].action, found[0].needs) == ("Sign leaves, 12 times", "service:write on web")
     assert found[-1].action == "Transfer leadership: to ca3"
     assert len(await latest(events, 3)) == 3
+
+
+async def test_a_summary_is_sent_only_when_all_servers_can_read_it() -> None:
+    level = 3
+    events = RecentEvents(ManualClock(), server="ca1", level=lambda: level)
+    events.add_change(WHO, {"operation": "DeleteHost"}, Summary("deleted host web-1"))
+    level = 4
+    events.add_change(WHO, {"operation": "DeleteHost"}, Summary("deleted host web-2"))
+
+    assert [(each.action, each.summary, each.is_step) for each in await latest(events)] == [
+        ("Delete host", "deleted host web-2", False),
+        ("Delete host", UNSET, UNSET),
+    ]
