@@ -204,18 +204,25 @@ def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, brows
     (tmp_path / "old.pem").write_text(Company.root(datetime.now(UTC), "Old").pem)
     admin("invite", "web-1", "-service=web", f"-out={tmp_path}/web.join")
     (tmp_path / "w.hcl").write_text(
-        f'join {{ token_file = "{tmp_path}/web.join" key_file = "{tmp_path}/key" }}\n'
+        f'join_file = "{tmp_path}/web.join"\nstate_dir = "{tmp_path}/state"\n'
         f'workload "web" {{ directory = "{tmp_path}/out" }}'
     )
     with (
         with_https(tmp_path / "eu", ["eu1"], "eu.example.org") as (partner, partner_shell),
         closing(Running(tmp_path, shell)) as ui,
         opened(browser, ui.link) as page,
-        WorkloadAgent(tmp_path, f"-config-file={tmp_path}/w.hcl"),
+        WorkloadAgent(tmp_path, f"-config-file={tmp_path}/w.hcl", environ={"CASERVER_HTTP_ADDR": shell["CASERVER_HTTP_ADDR"]}),
     ):
         admin("partners", "add", "-service=web", string_of(cluster), shell=partner_shell)
         admin("partners", "add", "-service=web", string_of(partner))
-        admin("partners", "add", "-service=web", "-trust-domain=old.example.org", f"-bundle={tmp_path}/old.pem")
+        admin(
+            "partners",
+            "add",
+            "-service=web",
+            "-trust-domain=old.example.org",
+            "-profile=file",
+            f"-bundle={tmp_path}/old.pem",
+        )
         admin("jwt-issuer", "enable")
         hosts, partners = (page.get_by_role("region", name=each) for each in ("Hosts", "Partners"))
         expect(hosts.get_by_role("cell")).to_have_text(["web files written", re.compile(r"^\d+ seconds? ago$")])
@@ -226,7 +233,6 @@ def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, brows
 
         partner.kill(partner.nodes[0])
         first.put("/v1/connect/ca/revoke?host=web-1", token=MANAGEMENT).json()
-        first.put("/v1/connect/ca/revoke?continue", token=MANAGEMENT)
         rotation, audit = (page.get_by_role("region", name=each) for each in ("Rotation", "Audit"))
         expect(audit).to_contain_text("rotated the root")
         expect(audit.get_by_role("rowheader").first).to_have_text("Initial Management Token revoked host web-1")

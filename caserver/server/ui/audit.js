@@ -36,8 +36,8 @@ export function drawAudit() {
   const automatic = done.filter(isAutomatic), changes = done.filter((each) => !isAutomatic(each));
   const folded = (id, found, name) => found.length > 0 && fold(`audit-${id}`, plural(found.length, name), list(`${name}s`, found));
   fill('audit',
-    answer(plural(changes.length, 'change'), refused.length ? `${refused.length} refused` : 'none refused', `as the leader ${server} remembers`),
-    [changes.length ? list('Recent changes', changes.slice(0, SHOWN)) : h('p', { class: 'soft' }, `${server} remembers no change by a person.`),
+    answer(plural(changes.length, 'change'), refused.length ? `${refused.length} refused` : 'none refused', `recorded by the leader ${server}`),
+    [changes.length ? list('Recent changes', changes.slice(0, SHOWN)) : h('p', { class: 'soft' }, `No person has made a recent change through the leader ${server}.`),
       folded('earlier', changes.slice(SHOWN), 'earlier change'), folded('refused', refused, 'refused request'),
       folded('automatic', automatic, 'automatic step')]);
 }

@@ -4,7 +4,7 @@ import { serverTime } from './api.js';
 import { $, answer, column, fill, h, table } from './dom.js';
 import { lastContact } from './holders.js';
 import { seen } from './live.js';
-import { advice, count, plural, relative, respelled, some } from './words.js';
+import { count, date, plural, respelled, some } from './words.js';
 
 const SHOWN = 15;
 const KINDS = { caserver: 'caserver', file: 'bundle from a file' }; // the other profiles are endpoints
@@ -19,7 +19,7 @@ export function drawPartners() {
   const partners = all().toSorted((a, b) => hasProblem(b) - hasProblem(a)), outdated = partners.filter(hasProblem).length;
   $('partners').hidden = !partners.length;
   if (!partners.length) return;
-  const columns = ['Trust domain', 'State', column('Our services', 'far'), column('Last fetch', 'n')];
+  const columns = ['Trust domain', 'State', column('Our services', 'far'), column('Last good fetch', 'n')];
   fill('partners',
     answer(count(partners.length), outdated > 0 && h('span', { class: 'warn' }, `${count(outdated)} not up to date`)),
     [table('Partners', columns, partners.slice(0, SHOWN).map(row)), partners.length > SHOWN
@@ -28,11 +28,11 @@ export function drawPartners() {
 
 function row(partner) {
   const { TrustDomain, Profile, Roots, Services, ExpiresAt, FetchedAt, Error: error } = partner;
-  const end = ExpiresAt && `${hasExpired(partner) ? 'expired' : 'the last one expires'} ${relative(Date.parse(ExpiresAt))}`;
+  const end = ExpiresAt && `${hasExpired(partner) ? 'expired' : 'valid until'} ${date(Date.parse(ExpiresAt))}`;
   return h('tr', null,
     h('th', { scope: 'row' }, TrustDomain, h('small', null, KINDS[Profile] ?? 'SPIFFE bundle endpoint')),
-    h('td', null, error && h('p', { class: 'warn' }, `The last fetch failed. ${advice(error)}`), state(partner),
-      h('small', { class: hasExpired(partner) && 'bad' }, `We trust ${plural(Roots.length, 'root')}`, end && `; ${end}`)),
+    h('td', null, state(partner), error && h('p', { class: 'warn' }, 'the last fetch failed', h('small', null, respelled(error))),
+      h('small', { class: hasExpired(partner) && 'bad' }, `We trust ${plural(Roots.length, 'root')} of this partner`, end && `, ${end}`)),
     h('td', { class: 'far' }, some(Services, Services.length) || 'none'),
     h('td', { class: 'n' }, Profile === 'file' ? 'not fetched' : FetchedAt ? lastContact(FetchedAt) : 'unknown'));
 }
@@ -60,6 +60,6 @@ export function partnersInRotation() {
     ['Partners that cannot confirm the new root', others],
   ].filter(([, partners]) => partners.length);
   if (!groups.length) return null;
-  return [groups.map(([title, partners]) => `${title}: ${names(partners)}. `),
-    others.some(({ Profile }) => Profile === 'file') && ['A partner with a file needs the output of ', h('code', null, respelled(EXPORT)), '.']];
+  return [groups.map(([title, partners]) => h('p', null, `${title}: ${names(partners)}.`)), others.some(({ Profile }) => Profile === 'file')
+    && h('p', { class: 'soft' }, 'A partner that has our roots in a file needs the output of ', h('code', null, respelled(EXPORT)), '.')];
 }

@@ -16,7 +16,8 @@ export function drawRotation() {
   const removed = rotation.OldRootRemovedAt ? Date.parse(rotation.OldRootRemovedAt) : expires;
   // The answer may be half a minute old. Services that have missed their forecast are left until their leaves expire.
   const isLate = !isDone && due <= now, movedAt = isLate ? Math.max(expires, now + MINUTE) : due;
-  const left = isLate ? `the rest by ${date(expires)}` : `about ${duration(due - now)} left`;
+  const isStuck = seen.status.data.Problems?.some(({ IsFailing, IsBehind }) => IsFailing && IsBehind);
+  const left = isStuck ? 'waits for a failing holder' : isLate ? `the rest by ${date(expires)}` : `about ${duration(due - now)} left`;
   const share = (number) => (services ? number / services : 1);
   const points = (isWanted) => rotation.Progress.filter(isWanted).map(({ At, Moved }) => [Date.parse(At), share(Moved)]);
   const partners = partnersInRotation();
@@ -29,5 +30,5 @@ export function drawRotation() {
       ['Old leaves expire', Math.max(movedAt, expires), 63],
       ['Old root is removed', Math.max(movedAt, expires, removed), 82],
     ], isLate ? [[movedAt, 1]] : points(({ Moved }) => Moved > moved), points(({ Moved }) => Moved <= moved), now),
-    partners && h('p', { class: 'note' }, partners)]);
+    partners && h('div', { class: 'note' }, partners)]);
 }

@@ -21,8 +21,9 @@ export function verdict() {
 /** Here and in `compromised`, an outage keeps the title, because it prevents the withdrawal. */
 function revoking(outage) {
   if (!seen.ready?.data?.Degraded.some(({ Code }) => Code === 'RevocationUnfinished')) return null;
-  const todo = `${latestRevocation()} Services may still accept the stolen leaves. ${behind(seen.status?.data?.Rotation)} `
-    + 'If the command is no longer running, run:';
+  const status = seen.status?.data, failing = status?.Problems?.find(({ IsFailing }) => IsFailing);
+  const obstacle = failing ? `Repair ${failing.Service} on ${failing.Holder}: ${failing.Problem}.` : behind(status?.Rotation);
+  const todo = `${latestRevocation()} Services may still accept the stolen leaves. ${obstacle} If the revocation has stopped, run:`;
   return ['bad', outage?.[1] ?? 'Finish the revocation', `${outage?.[2] ?? ''} ${todo}`, ['caserver connect ca revoke -continue']];
 }
 

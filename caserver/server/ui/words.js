@@ -24,8 +24,8 @@ export const respelled = (message) =>
 /** A message of the API as a sentence. Not for a text that a user has written, such as a description. */
 export const advice = (message) => sentence(respelled(message));
 
-/** Show the parts of a message that stand between backticks as code. */
-export const withCode = (message) => message.split('`').map((text, i) => (i % 2 ? h('code', null, text) : text));
+/** Show the commands that stand between backticks in a message as code. */
+export const withCode = (message) => message.split(/`(caserver [^`]*)`/).map((text, i) => (i % 2 ? h('code', null, text) : text));
 
 const NAMED = 3; // holders
 
