@@ -51,15 +51,19 @@ class _SharedFailover(Failover):
         first, *others = client._servers if isinstance(client, Failover) else [client._settings]  # noqa: SLF001 - not offered to programs
         super().__init__(first, [each.address for each in others], lambda server: server)
         self._reads.calls_max = 0
+        self._followed = first  # has answered the last blocking query
         self._reported: set[str] = set()
 
     def call(self, method: str, path: str, *, query: Mapping[str, str] | None = None, **others: Any) -> Answer:
-        """Like ``Failover.call``. If a blocking query fails, the next server answers at once: the failure is a change."""
-        if query and "index" in query:
+        """Like ``Failover.call``. The first blocking query at another server returns at once, so that the page shows it."""
+        if not (query and "index" in query):
+            return super().call(method, path, query=query, **others)
+        if (server := self._followed) is self._servers[0]:
             with suppress(ClientError):
-                return Client(self._servers[0]).call(method, path, query=query)
-            query = {name: value for name, value in query.items() if name != "index"}
-        return super().call(method, path, query=query, **others)
+                return Client(server).call(method, path, query=query)
+        answer = super().call(method, path, query={**query, "index": "0"})
+        self._followed = self._servers[0]
+        return answer
 
     def _leave(self, server: ClientSettings, error: ClientError, *, is_last: bool) -> None:
         """Try this server last from now on. Warn only once: the page goes on asking during an outage, and shows that outage."""

@@ -302,7 +302,7 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
             (tmp_path / "repaired").touch()
             expect(title).to_have_text("The CA is healthy", timeout=60_000)
             expect(page.locator("main")).not_to_contain_text("Correct the command")
-            expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 files written")
+            expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 confirmed")
     assert (
         run_cli("acl", "host", "delete", "-name=shop-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode
         == 0

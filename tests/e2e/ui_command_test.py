@@ -189,7 +189,7 @@ def test_the_browser_gets_a_private_file_and_the_page_stops_with_the_command(sit
 
 def test_a_wrong_token_is_reported_in_the_terminal(site, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["ui"], {**site[1], "CASERVER_HTTP_TOKEN": "unknown"}) == 1
-    assert "Error opening the page: ACL not found" in capsys.readouterr().err
+    assert "Cannot open the page: the servers do not know your token" in capsys.readouterr().err
 
 
 def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, browser: Browser, tmp_path: Path) -> None:
@@ -211,7 +211,9 @@ def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, brows
         with_https(tmp_path / "eu", ["eu1"], "eu.example.org") as (partner, partner_shell),
         closing(Running(tmp_path, shell)) as ui,
         opened(browser, ui.link) as page,
-        WorkloadAgent(tmp_path, f"-config-file={tmp_path}/w.hcl", environ={"CASERVER_HTTP_ADDR": shell["CASERVER_HTTP_ADDR"]}),
+        WorkloadAgent(
+            tmp_path, f"-config-file={tmp_path}/w.hcl", environ={"CASERVER_HTTP_ADDR": shell["CASERVER_HTTP_ADDR"]}
+        ),
     ):
         admin("partners", "add", "-service=web", string_of(cluster), shell=partner_shell)
         admin("partners", "add", "-service=web", string_of(partner))

@@ -16,6 +16,8 @@ const WORDS = new Map(Object.entries({
   'Change aclmode': 'Set ACL mode',
   'Begin revocation': 'Revoke',
   'Drop links': 'Shorten the chains',
+  'Set jwtsettings': 'Set up JWT-SVIDs',
+  'Add jwtkeys': 'Add keys of JWT-SVIDs',
   Initialize: 'Initialize CA',
   'Set host': 'Set host or join token',
   'Prune roots': 'Remove old roots',
@@ -24,7 +26,7 @@ const WORDS = new Map(Object.entries({
   'Restore commit': 'Restore snapshot',
 }));
 // Their details are the names of stored fields, which tell a reader nothing.
-const FIELDS = /^(Acl\w+|Set aclmode|(?:Set|Delete) (?:token|policy|host|auth method|binding rule)): (?!outcome unknown).*/;
+const FIELDS = /^(Acl\w+|Set aclmode|Set jwtsettings|(?:Add|Set|Delete) (?:partner|token|policy|host|auth method|binding rule)): (?!outcome unknown).*/;
 
 const inWords = (action) => action.replace(FIELDS, '$1').replace(/^[^:,]+/, (name) => WORDS.get(name) ?? name);
 
