@@ -1,23 +1,26 @@
-"""The runbooks for thefts, and the guides that they use, typed on servers from ``caserver init``."""
+"""The runbooks for losses and thefts, and the guides that they use, typed on servers from ``caserver init``."""
 
 from __future__ import annotations
 
 import json
 import re
 import shutil
+from datetime import UTC, datetime
 
 import pytest
 
-from tests.testkit.manual import blocks, page
+from tests.testkit.manual import all_compared, blocks, page, steps
 from tests.testkit.processes.cluster import wait_for
+from tests.testkit.processes.installed import commands_of
+from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.traffic.moving import FromInit
-from tests.testkit.trials.stolen_server import RUNBOOK, Admin
+from tests.testkit.trials.stolen_server import RUNBOOK
 
 pytestmark = pytest.mark.timeout(300)
 
-ACTIVE = re.compile(r"^(\S+) +true ", re.MULTILINE)
-DOCTOR = "caserver connect ca doctor"
-ROOTS = "caserver connect ca roots"
+REVOKED_WITHIN = 120.0  # seconds
+DOCTOR = "caserver doctor"
+ROOTS = "caserver roots"
 
 
 def start(servers, folders, commands):
@@ -50,52 +53,90 @@ def servers(tmp_path):
 
 
 def test_the_runbook_for_a_stolen_server_has_at_most_15_commands():
-    text = page(RUNBOOK)
-    typed = [command for part in ("steps", "check") for block in blocks(f"{RUNBOOK}#{part}") for command in block]
+    commands = [*steps(RUNBOOK), *re.findall(r"`((?:caserver|systemctl|vault) [^`]+)`", page(RUNBOOK))]
 
-    assert len(typed) == len(re.findall(r"(?m)^ +# |^# caserver", text)) <= 15
-    assert not re.search(r"[;|&]", "".join(typed)), "a line has more than one command"
-    assert not re.search(r"`(caserver|systemctl|vault) ", text), "the text has further commands"
+    assert len(commands) <= 15
+    assert not re.search(r"[;|&]", "".join(commands)), "a line has more than one command"
 
 
-def test_the_guide_changes_the_secret_without_a_restart(servers):
-    (prepare,), (change,) = blocks("guides/change-secret.md#change-it")
-    ((status,),) = blocks("guides/change-secret.md#check")
-    admin, first = Admin(servers, servers.on(servers.nodes[0])), servers.on(servers.nodes[0])
-    names = {f"SERVER_{letter}": node.address for letter, node in zip("ABC", servers, strict=True)}
-    authorities, processes = first.home / "cluster/https-ca.pem", [node.process for node in servers]
-    old = authorities.read_text()
+def test_a_lost_server_rejoins_under_its_name(servers):
+    rejoin, finish = blocks("runbooks/lost-server.md#steps")
+    first, lost = servers.on(servers.nodes[0]), servers.nodes[2]
+    servers.lose(lost)
+    shutil.copytree(first.home / "cluster" / lost.name, servers.on(lost).home / "folder")
 
-    admin.type(prepare, **names)
-    assert authorities.read_text().count("BEGIN") == 2
-    assert "Next: Round 2 of 3" in admin.type(status)
-    assert "A signing key is older than the secret" in admin.type(change, **names)
+    servers.on(lost).type(*rejoin, FOLDER="folder")
+    wait_for("the verdict", lambda: first.run("caserver status", fails=None).startswith("Healthy") or None)
+    servers.on(lost).type(*finish)
 
-    assert (authorities.read_text().count("BEGIN"), old in authorities.read_text()) == (1, False)
-    assert "Next:" not in admin.type(status)
-    assert [node.process for node in servers if node.running] == processes
-    verify = "caserver audit verify /var/log/caserver/audit.log"
-    assert re.search(r"lines 1 to \d+ cannot be checked without key", first.run(verify, fails=True))
-    assert "No line was changed" in first.run(f"CASERVER_CLUSTER_SECRET_FILE=cluster/former.secrets {verify}")
+    first.type(*steps("runbooks/lost-server.md#check"), varying=r"leader|follower")
+    all_compared("runbooks/lost-server.md")
 
 
-def test_root_on_the_leader_replaces_a_lost_token(servers):
-    ask, reset, (list_, delete) = blocks("runbooks/lost-token.md#steps")
-    leader = servers.on(servers.leader())
+def test_the_runbooks_replace_a_lost_token_a_stolen_token_and_a_stolen_root(servers, tmp_path):
+    admin = servers.on(servers.nodes[0])
+    admin.run("caserver invite web-1 -service=web -out=web.join")
+    files = (f"-join-file={admin.home}/web.join", f"-state-dir={tmp_path}/state", f"-out={tmp_path}/web")
+    with WorkloadAgent(tmp_path, *files, "-service=web", "-exec=true"):
+        wait_for("the leaf", lambda: (tmp_path / "web/cert.pem").exists() or None)
+        (admin.home / "cluster/management.token").write_text(replace_the_lost_token(servers.on(servers.leader())))
+        admin.export(CONSUL_HTTP_TOKEN_FILE="cluster/management.token")
+        end_the_stolen_token(admin)
+
+        stolen = root_ids(admin)
+        admin.type(*steps("runbooks/stolen-root.md#steps"), within=REVOKED_WITHIN)
+
+        assert root_ids(admin).isdisjoint(stolen)
+    all_compared("runbooks/lost-token.md")
+    all_compared("runbooks/stolen-token.md")
+    all_compared("runbooks/stolen-root.md#steps")
+
+
+def root_ids(terminal):
+    return {each["ID"] for each in json.loads(terminal.run(f"{ROOTS} -format=json"))["Roots"]}
+
+
+def replace_the_lost_token(leader):
+    """Type lost-token.md in a shell that has no token, and return the new token."""
+    ask, (*reset, export), (list_, delete) = blocks("runbooks/lost-token.md#steps")
+    assert [export] == steps("runbooks/recovery.md")
     leader.run("mv management.token lost.token")
+    leader.export(CONSUL_HTTP_TOKEN_FILE="")
 
     leader.type(*reset, INDEX=re.search(r"reset index: (\d+)", leader.type(*ask, fails=True))[1])
-    lost = json.loads(leader.run("caserver acl token read -self -format=json -token-file=lost.token"))["AccessorID"]
-    assert lost in leader.type(list_)
-    leader.type(delete, ACCESSOR_ID=lost)
+    leader.export(CASERVER_HTTP_TOKEN_FILE=leader.run(f"{export}; echo $CASERVER_HTTP_TOKEN_FILE").strip())
+    lost = json.loads(leader.run("caserver tokens read -self -format=json -token-file=lost.token"))["AccessorID"]
+    assert lost[:8] in leader.type(list_)
+    leader.type(delete, ID=lost[:8])
 
-    assert "ACL not found" in leader.run("caserver acl token list -token-file=lost.token", fails=True)
+    assert "ACL not found" in leader.run("caserver tokens -token-file=lost.token", fails=True)
+    leader.export(CASERVER_HTTP_TOKEN_FILE="")
+    return (leader.home / "management.token").read_text()
+
+
+def end_the_stolen_token(admin):
+    """Type stolen-token.md after a thief has made a token for the service ``shop``."""
+    replace, review, revoke = blocks("runbooks/stolen-token.md#steps")
+    roots, since = root_ids(admin), f"{datetime.now(UTC):%FT%TZ}"
+    admin.run("cp cluster/management.token stolen.token")
+    admin.run("caserver tokens create -service-identity=shop -description=backup -out=planted.token")
+
+    admin.type(*replace)
+    admin.run(
+        "caserver tokens delete "
+        + re.search(r'(\S+) .*"backup"', admin.type(*review, TIME=since).replace("new ", ""))[1]
+    )
+    admin.type(*revoke, within=REVOKED_WITHIN)
+
+    assert root_ids(admin).isdisjoint(roots)
+    for name in ("stolen", "planted"):
+        assert "ACL not found" in admin.run(f"caserver tokens read -self -token-file={name}.token", fails=True)
 
 
 def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, tmp_path):
     first = servers.on(servers.nodes[0])
     for link in ("rotate.md#rotate", "rotate.md#check", "rotate.md#the-way-back", "backup.md#save-a-backup-now"):
-        first.type(*blocks(f"guides/{link}")[0])
+        first.type(*commands_of(f"guides/{link}")[0])
     before, backup = first.run(f"{ROOTS} -format=pem"), (first.home / "backup.snap").read_bytes()
     shutil.move(first.home / "cluster", tmp_path / "safe")
     servers.lose(*servers)
@@ -103,19 +144,17 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
     first = servers.on(servers.nodes[0])
     shutil.move(tmp_path / "safe", first.home / "cluster")
     (first.home / "backup.snap").write_bytes(backup)
-    init, install, finish, end_tokens = blocks("guides/restore.md#restore-into-a-new-cluster")
-    first.run("\n".join(init).replace("10.0.1.", "127.0.0."))
+    init, install, finish, end_tokens = commands_of("guides/restore.md#restore-into-a-new-cluster")
+    first.run(re.sub(r"10\.0\.[01]\.", "127.0.0.", "\n".join(init)))
     start(servers, first.home / "cluster", install)
     first.type(*finish)
 
     for folder in ("cluster", "lost"):  # each has its own management token
-        assert first.run(f". {folder}/admin.env; caserver acl token list > /dev/null; {ROOTS} -format=pem") == before
+        assert first.run(f". {folder}/admin.env; caserver tokens > /dev/null; {ROOTS} -format=pem") == before
     assert "from before the restore still work" in first.run(f". cluster/admin.env; {DOCTOR}")
     first.run("cp lost/management.token old.token")
 
     first.run("\n".join(end_tokens))
 
-    assert "ACL not found" in first.run(
-        ". cluster/admin.env; caserver acl token list -token-file=old.token", fails=True
-    )
-    assert first.run(". cluster/admin.env; caserver operator review").startswith("Management tokens: 1 ")
+    assert "ACL not found" in first.run(". cluster/admin.env; caserver tokens -token-file=old.token", fails=True)
+    assert first.run(". cluster/admin.env; caserver review").startswith("Management tokens: 1 ")

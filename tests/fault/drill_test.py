@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from tests.testkit.manual import all_compared
 from tests.testkit.programs.prometheus import PANELS, RULES
 from tests.testkit.trials.drill_site import drill_site
 from tests.testkit.trials.drills import SHORT, can_fill_a_disk, drill
@@ -17,7 +18,7 @@ PAUSE = 0.2  # seconds between two connections of a client; the machine is busy 
     os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "prometheus"))), reason="needs nginx, prometheus and root"
 )
 def test_no_handshake_fails_in_incidents_and_the_monitoring_shows_them(tmp_path):
-    with drill_site(tmp_path, handshakes=6, pause=PAUSE) as site:
+    with drill_site(tmp_path, handshakes=6, pause=PAUSE, compares=True) as site:
         first = site.servers.nodes[0]
         check_token_of_prometheus(first, (tmp_path / "prometheus" / "caserver.token").read_text().strip())
         refuse_a_leaf(site)
@@ -34,6 +35,11 @@ def test_no_handshake_fails_in_incidents_and_the_monitoring_shows_them(tmp_path)
         assert [rule["health"] for rule in rules] == ["ok"] * len(RULES)
         queries = [each["expr"].replace("$__rate_interval", "1m") for panel in PANELS for each in panel["targets"]]
         assert [query for query in queries if not site.prometheus.has_seen(query)] == []
+        all_compared("runbooks/server-down.md")
+        all_compared("runbooks/lost-majority.md")
+        all_compared("runbooks/stolen-root.md#one-step-at-a-time")
+        if can_fill_a_disk(site):
+            all_compared("runbooks/host-problem.md")
 
 
 def check_token_of_prometheus(server, token):

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from tests.testkit.manual import all_compared
 from tests.testkit.trials.stolen_server import stolen_server
 
 PAUSE = 0.3  # seconds between two connections of a client; the machine is busy with other tests
@@ -14,3 +15,5 @@ PAUSE = 0.3  # seconds between two connections of a client; the machine is busy 
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
 def test_nothing_on_a_stolen_disk_works_after_the_runbook_and_no_handshake_fails(tmp_path):
     stolen_server(tmp_path, pause=PAUSE)
+
+    all_compared("runbooks/stolen-server.md")

@@ -48,4 +48,4 @@ def test_the_runbooks_end_the_logins_right_before_the_leaves():
     for name in ("token", "server"):
         typed = [each for block in blocks(f"runbooks/stolen-{name}.md#steps") for each in block]
 
-        assert typed[typed.index("caserver connect ca revoke -all") - 1] == f"caserver {END}"
+        assert typed[typed.index("caserver revoke -all") - 1] == "caserver tokens delete-logins"

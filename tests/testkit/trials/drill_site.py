@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import json
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.testkit.builders.forgery import Forgery
 from tests.testkit.manual import blocks
 from tests.testkit.processes.cluster import LOOPBACK, READY_WITHIN, SLOW_POLL, Value, free_ports, give_back, wait_for
-from tests.testkit.processes.installed import Installed, Terminal
+from tests.testkit.processes.installed import Installed, Terminal, commands_of
 from tests.testkit.programs.examples import Machine
 from tests.testkit.programs.prometheus import Prometheus, prometheus
 from tests.testkit.traffic.callers import Callers
@@ -44,6 +44,11 @@ class Site:
     forgers: Callers
     handshakes: int  # that each client makes in every stage of a drill, at least
     tell: Callable[[str], None]
+    compares: bool  # the runbooks show the output of ``SHORT`` in its order; another history prints other lines
+
+    def blocks(self, link: str) -> list[list[str]]:
+        """Return the commands of a section of a runbook."""
+        return blocks(link) if self.compares else commands_of(link)
 
     def accepting(self, forgery: Forgery) -> set[str]:
         """Return the programs that accept a forged leaf."""
@@ -91,7 +96,12 @@ class Site:
 
 @contextmanager
 def drill_site(
-    directory: Path, *, handshakes: int, pause: float = PAUSE, tell: Callable[[str], None] = print
+    directory: Path,
+    *,
+    handshakes: int,
+    pause: float = PAUSE,
+    tell: Callable[[str], None] = print,
+    compares: bool = False,
 ) -> Iterator[Site]:
     """Start everything, and wait until no alert fires."""
     with ExitStack() as stack:
@@ -107,7 +117,7 @@ def drill_site(
         withdrawn = list[Forgery]()
         attempts = {name: partial(_try_all, withdrawn, mesh.web.port(port)) for name, port in PROGRAMS.items()}
         forgers = stack.enter_context(Callers(attempts, pause=FORGER_PAUSES * pause))
-        site = Site(servers, mesh, monitor, withdrawn, forgers, handshakes, tell)
+        site = Site(servers, mesh, monitor, withdrawn, forgers, handshakes, tell, compares)
         site.recovered()
         yield site
 
@@ -115,7 +125,7 @@ def drill_site(
 def _set_up_monitoring(terminal: Terminal) -> Path:
     files = terminal.root / "etc/prometheus"
     files.mkdir()
-    (commands,) = blocks("guides/monitoring.md#set-it-up")
+    (commands,) = commands_of("guides/monitoring.md#set-it-up")
     terminal.type(*commands)
     return files
 
@@ -123,8 +133,8 @@ def _set_up_monitoring(terminal: Terminal) -> Path:
 @contextmanager
 def _joined(servers: Installed, metrics: dict[str, str], machine: Machine, service: str) -> Iterator[str]:
     """Give a host its join token, and a small ``/run`` of its own if this machine allows mounts."""
-    created = servers.on(servers.nodes[0]).type(f"caserver acl join-token create -service={service}")
-    (machine.directory / "join-token").write_text(re.search(r"^JoinToken: +(\S+)", created, re.MULTILINE)[1])
+    created = servers.on(servers.nodes[0]).type(f"caserver invite -service={service} -format=json 2> /dev/null")
+    (machine.directory / "join-token").write_text(json.loads(created)["JoinToken"])
     run = machine.directory / "run"
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m,mode=0755", "caserver-test", run], check=False)
     try:

@@ -16,10 +16,10 @@ from pathlib import Path
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.server.node.archive import read_meta
 from tests.testkit.builders.forgery import Forgery, forge
-from tests.testkit.manual import DOCS, blocks, page
+from tests.testkit.manual import DOCS, page
 from tests.testkit.processes.bad_disk import fill_for_good
 from tests.testkit.processes.cluster import Node
-from tests.testkit.processes.installed import Terminal
+from tests.testkit.processes.installed import Terminal, commands_of
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import BACKUPS, PROGRAMS, Site
 from tests.testkit.trials.theft_drills import stolen_host, stolen_key, stolen_token
@@ -30,15 +30,16 @@ BACK_UP = "guides/backup.md"
 RESTORE = "guides/restore.md"
 NEW_CLUSTER = f"{RESTORE}#restore-into-a-new-cluster"
 COMPROMISED = "runbooks/stolen-root.md"
+STEP_BY_STEP = f"{COMPROMISED}#one-step-at-a-time"
 BREAKS = "services that break"  # in the plan of a withdrawal
-ROTATE = "caserver connect ca rotate"
+ROTATE = "caserver rotate"
 
 
 def compromised_root(site: Site, *, newer_than_backup: bool = False) -> None:
     """The key of the root is stolen and withdrawn. Then an older backup is restored."""
     terminal = site.servers.on(site.servers.followers()[0])
-    (save,), (inspect,) = blocks(f"{BACK_UP}#save-a-backup-now"), blocks(f"{BACK_UP}#check")
-    (restore,) = blocks(f"{RESTORE}#restore-into-the-running-cluster")
+    (save,), (inspect,) = commands_of(f"{BACK_UP}#save-a-backup-now"), commands_of(f"{BACK_UP}#check")
+    (restore,) = commands_of(f"{RESTORE}#restore-into-the-running-cluster")
     terminal.type(*save)
     if newer_than_backup:  # the root of the backup cross-signs the stolen one
         terminal.type(ROTATE)
@@ -64,7 +65,7 @@ def all_servers_lost(site: Site) -> None:
     site.alerted("CaserverAllServersDown")  # the empty servers do not know the token
     assert site.bundles() == bundles, "a host took the roots of the empty servers"
 
-    _on_all(site, *blocks(f"{RESTORE}#the-way-back"))
+    _on_all(site, *commands_of(f"{RESTORE}#the-way-back"))
     _restore_into_new_cluster(site, link, backup)
 
 
@@ -90,7 +91,7 @@ def majority_lost(site: Site) -> None:
     servers.lose(*lost)
     link = site.alerted("CaserverNoLeader")
     site.alerted("CaserverServerDown", instance=servers.https(lost[0]))
-    stop, export, import_, start = _steps(link)
+    stop, export, import_, start = _steps(site, link)
 
     servers.on(survivor).type(*stop, *export)
     (file,) = servers.on(survivor).home.glob("*.export")
@@ -107,7 +108,7 @@ def server_lost(site: Site) -> None:
     servers.lose(node)
     link = site.alerted("CaserverServerDown", instance=servers.https(node))
     site.alerted("CaserverDegraded", code="ServerUnreachable")
-    start, finish = _steps(_follow(link, "runbooks/lost-server.md"))
+    start, finish = _steps(site, _follow(link, "runbooks/lost-server.md"))
     servers.on(node).type(*start)
     site.recovered()
     servers.on(node).type(*finish)
@@ -143,9 +144,9 @@ def full_disk(site: Site) -> None:
     link = site.alerted("CaserverWorkloadProblem", service="web")
     assert site.alerted("CaserverHolderFails", service="web", reason="WriteFailed") == link
     assert site.alerted("CaserverHolderAtRisk", service="web") == link
-    named = site.servers.on(leader).type(*_steps(link)[0], fails=True)
-    assert re.search(r"FAIL +holders +web on host .*: its agent cannot write the files.*breaks in", named), named
-    look, retry = blocks(_follow(link, "runbooks/host-problem.md#a-full-disk"))
+    named = site.servers.on(leader).type(*_steps(site, link)[0], fails=True)
+    assert re.search(r"(?s)FAIL +holders: web on host .*: its agent cannot write the files.*breaks\s+in", named), named
+    look, retry = site.blocks(_follow(link, "runbooks/host-problem.md#a-full-disk"))
 
     def systemctl(command: str) -> None:
         assert command == "systemctl reload caserver-workload"
@@ -196,7 +197,7 @@ def drill(site: Site, name: str) -> None:
 
 def _compromise(site: Site, terminal: Terminal) -> Forgery:
     """Steal the key of the active root, and distrust it. All programs still accept the forged leaf."""
-    terminal.run("caserver snapshot save stolen.snap")
+    terminal.run("caserver backup stolen.snap")
     forgery = forge("shop", terminal.home / "stolen.snap", site.servers.secret)
     _distrust(site, terminal, forgery)
     assert site.accepting(forgery) == PROGRAMS.keys(), "the forged leaf is refused already, so it proves nothing"
@@ -206,7 +207,7 @@ def _compromise(site: Site, terminal: Terminal) -> Forgery:
 def _distrust(site: Site, terminal: Terminal, forgery: Forgery) -> None:
     """Distrust a root, and wait until the servers say that its withdrawal breaks no service."""
     former = {forgery.issuer, *site.mesh.issuers()}
-    distrust, dry_run, _ = _steps(COMPROMISED)
+    distrust, dry_run, _ = site.blocks(STEP_BY_STEP)
     root_id = forgery.root_id[:ROOT_ID_SHOWN]
     assert root_id in terminal.type(*distrust)
     assert site.alerted("CaserverRootDistrusted") == COMPROMISED
@@ -227,7 +228,7 @@ def _distrust(site: Site, terminal: Terminal, forgery: Forgery) -> None:
 
 def _withdraw(site: Site, terminal: Terminal, forgery: Forgery, *, within: float) -> None:
     """Withdraw a root, which must leave the files of the hosts ``within`` seconds."""
-    terminal.type(*_steps(COMPROMISED)[-1], ROOT_ID=forgery.root_id[:ROOT_ID_SHOWN])
+    terminal.type(*site.blocks(STEP_BY_STEP)[-1], ROOT_ID=forgery.root_id[:ROOT_ID_SHOWN])
     site.wait_for("files without the root", lambda: forgery.root_pem not in "".join(site.bundles()), within=within)
     site.wait_for("refusals of the forged leaf", lambda: not site.accepting(forgery), within=RELOADED_WITHIN)
     site.check()  # meanwhile the former worker of nginx stops accepting connections
@@ -251,7 +252,7 @@ def _automatic_backup(site: Site) -> bytes:
 
 
 def _restore_into_new_cluster(site: Site, link: str, backup: bytes) -> None:
-    init, start, finish, _end_tokens = blocks(link)  # the drills go on with the token of the backup
+    init, start, finish, _end_tokens = commands_of(link)  # the drills go on with the token of the backup
     first = site.servers.on(site.servers.nodes[0])
     (first.home / "backup.snap").write_bytes(backup)
     (first.home / "cluster/ca1").mkdir(parents=True)
@@ -264,8 +265,8 @@ def _restore_into_new_cluster(site: Site, link: str, backup: bytes) -> None:
     first.type(*finish)
 
 
-def _steps(runbook: str) -> list[list[str]]:
-    return blocks(f"{runbook}#steps")
+def _steps(site: Site, runbook: str) -> list[list[str]]:
+    return site.blocks(f"{runbook}#steps")
 
 
 def _follow(link: str, target: str) -> str:
@@ -284,7 +285,7 @@ def _on_all(site: Site, commands: list[str]) -> None:
 
 def _lead(site: Site, node: Node) -> None:
     if site.servers.leader() is not node:
-        site.servers.on(node).run(f"caserver operator raft transfer-leader -id={node.name}")
+        site.servers.on(node).run(f"caserver cluster transfer-leader {node.name}")
 
 
 def _most_used_and_another(site: Site) -> tuple[Node, Node]:
@@ -300,7 +301,7 @@ def _wait_for_active_root(site: Site, node: Node, *, within: float) -> None:
 
 
 def _restart_hanging(site: Site, node: Node, other: Node) -> None:
-    look, restart = _steps(site.alerted("CaserverServerDown", instance=site.servers.https(node)))
+    look, restart = _steps(site, site.alerted("CaserverServerDown", instance=site.servers.https(node)))
     site.alerted("CaserverDegraded", code="ServerUnreachable")
-    assert re.search(f"FAIL +servers +{node.name} ", site.servers.on(other).type(*look, fails=True))
+    assert re.search(f"FAIL +servers: {node.name} ", site.servers.on(other).type(*look, fails=True))
     site.servers.on(node).type(*restart)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from caserver.pki.ca_list import fingerprint
 from tests.testkit.builders import jwts
+from tests.testkit.manual import page
 from tests.testkit.processes.cluster import Cluster, Node, free_ports, give_back
 
 PARTNERS = "/v1/connect/ca/partners"
@@ -30,6 +31,12 @@ def with_https(directory: Path, trust_domain: str) -> Iterator[Node]:
         cluster.nodes[0].extra = [f"-https-port={ports[0]}"]
         yield cluster.start_ready().nodes[0]
     give_back(ports)
+
+
+def partner_command(runbook: str) -> str:
+    """Return the command from a runbook's table of other cases that adds a partner again."""
+    (command,) = re.findall(r"`(caserver partners add .+?)`", page(runbook))
+    return command
 
 
 class Planted:
@@ -95,8 +102,8 @@ class Planted:
         for shown in ("ACLs: on", r"JWT-SVIDs: .*https://thief\.example", 'CA: .*RotationPeriod="9999h"'):
             assert re.search(rf"(?m)^  changed +{shown}", review), review
         assert DOMAIN in _MARKED.findall(review), review  # new if it was added in the second of the theft
-        run("caserver connect ca jwt-issuer enable -url=none")
-        run("caserver connect ca update RotationPeriod=2160h")
+        run("caserver jwt-issuer enable -url=none")
+        run("caserver config set RotationPeriod=2160h")
 
     def require_dead(self, run: Callable[[str], str]) -> None:
         """Nothing of the thief works or is listed, and the partner is the real one."""
@@ -104,7 +111,7 @@ class Planted:
         for secret in (self._token, *self._secrets):
             assert "ACL not found" in leader.get("/v1/acl/token/self", token=secret).text
         assert (leader.get("/v1/acl/tokens").status, self._login().status) == (403, 403)
-        objects = json.loads(run("caserver operator review -format=json"))["Objects"]
+        objects = json.loads(run("caserver review -format=json"))["Objects"]
         (own,) = (each for each in objects if each["Kind"] == "management-token")
         (partner,) = (each["Object"] for each in objects if each["Kind"] == "partner")
         assert "YOURS" in own["Facts"][0]

@@ -21,13 +21,13 @@ from spiffe.workloadapi.errors import ValidateJwtSvidError
 
 from tests.testkit.builders.forgery import Forgery, forged_jwt
 from tests.testkit.builders.web_certs import Pair, client_context
-from tests.testkit.manual import blocks
+from tests.testkit.manual import blocks, compare
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, Node, wait_for
 from tests.testkit.processes.installed import Terminal
 from tests.testkit.programs.examples import Machine
 from tests.testkit.traffic.moving import FromInit
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN, SERVERS, Mesh, service_mesh
-from tests.testkit.trials.planted import Planted
+from tests.testkit.trials.planted import Planted, partner_command
 
 RUNBOOK = "runbooks/stolen-server.md"
 ROOTS = "/v1/connect/ca/roots"
@@ -65,9 +65,12 @@ class Admin:
     def type(self, *commands: str, fails: bool = False, **values: str) -> str:
         for node in self._servers.answering:
             (self._servers.on(node).root / "pid").write_text(str(node.process.pid))
-        return self._terminal.type(
-            *(f". cluster/admin.env; {each}" for each in commands), fails=fails, within=MOVED_WITHIN, **values
-        )
+        printed = ""
+        for each in commands:
+            own = self._terminal.type(f". cluster/admin.env; {each}", fails=fails, within=MOVED_WITHIN, **values)
+            compare(each, own.replace(str(self._terminal.root), ""))
+            printed += own
+        return printed
 
 
 def _program(terminal: Terminal, name: str, text: str) -> None:
@@ -80,14 +83,14 @@ def stolen_server(directory: Path, *, pause: float) -> None:
     """Steal the leader, and type the runbook. The next leader is killed in the change of the secret and in the revocation."""
     with FromInit(directory) as servers, ExitStack() as stack:
         admin, folder = _install(servers)
-        admin.type("caserver connect ca jwt-issuer enable")
+        admin.type("caserver jwt-issuer enable")
         token, urls = (
             (folder / "management.token").read_text().strip(),
             [f"https://{servers.https(n)}" for n in servers],
         )
         with service_mesh(servers.nodes[0], urls, token=token, pause=pause, prepared=partial(_joined, admin)) as mesh:
             stolen = servers.leader()
-            other = json.loads(admin.type("caserver acl token create -service-identity=shop -format=json"))
+            other = json.loads(admin.type("caserver tokens create -service-identity=shop -format=json 2> /dev/null"))
             planted = Planted(stack, admin.home, servers.leader, token)
             disk = _steal(servers, stolen, token)
             planted.plant()
@@ -97,25 +100,23 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 assert _accepting(mesh, leaf()) == len(SERVERS), "the thief is refused already, so this proves nothing"
                 jwt = _jwt(thief, disk)
                 assert _is_valid(mesh, jwt)
-                remove, change, review, _vault, (end_logins, end), save, add = blocks(f"{RUNBOOK}#steps")
+                remove, change, review, (end_logins, end), save, add = blocks(f"{RUNBOOK}#steps")
                 _forget(servers, stolen, folder / "admin.env")
                 admin.type(*remove, STOLEN=stolen.name)
                 _change_secret(servers, admin, *change)
                 _flow(mesh)
-                planted.undo(
-                    admin.type(*review, TIME=planted.since, SERVICES="web", PARTNER_FILE=planted.partner_file.name),
-                    admin.type,
-                )
-                listed = admin.type("caserver operator review || true")
+                planted.undo(admin.type(*review, TIME=planted.since), admin.type)
+                listed = admin.type("caserver review || true")
                 (delete,) = re.findall(rf"(?s)Other tokens: \d+  \((caserver .+?)\).+?{other['AccessorID']}", listed)
                 admin.type(delete, ID=other["AccessorID"])
+                admin.type(partner_command(RUNBOOK), SERVICES="web", PARTNER_FILE=planted.partner_file.name)
                 admin.type(end_logins)
                 _revoke_all(servers, admin, end)
                 admin.type(*save)
                 forgery = leaf()
                 wait_for("refusals of the thief", lambda: not _accepting(mesh, forgery) or None, poll=SLOW_POLL)
                 assert not _is_valid(mesh, jwt)
-                assert _is_valid(mesh, admin.type(f"caserver connect ca jwt -audience={AUDIENCE} shop").strip())
+                assert _is_valid(mesh, admin.type(f"caserver jwt -audience={AUDIENCE} shop").strip())
 
             planted.require_dead(admin.type)
             _check_disk(servers, stolen, folder, token, other["SecretID"])
@@ -145,7 +146,7 @@ def _start(servers: FromInit, node: Node, folder: Path) -> None:
 
 @contextmanager
 def _joined(admin: Admin, machine: Machine, service: str) -> Iterator[str]:
-    admin.type(f"caserver acl join-token create -service={service} -out={service}.join")
+    admin.type(f"caserver invite -service={service} -out={service}.join")
     yield f'join_file = "{admin.home}/{service}.join"\nstate_dir = "{machine.directory}/state"\n'
 
 
@@ -205,7 +206,7 @@ def _change_secret(servers: FromInit, admin: Admin, command: str) -> None:
     leader, (follower,) = servers.leader(), servers.followers()
     names = {"SERVER_A": follower.address, "SERVER_B": leader.address}
     (servers.on(leader).root / "crash").touch()
-    assert "run this command again" in admin.type(command, fails=True, **names)
+    assert "run this command again" in admin.type(str(command), fails=True, **names)
     leader.exit_code()
     servers.restart(leader)
     servers.wait_ready()
@@ -267,9 +268,9 @@ def _add(servers: FromInit, admin: Admin, node: Node, folder: Path, commands: li
 
 
 def _check(servers: FromInit, admin: Admin, forgery: Forgery) -> None:
-    shown = admin.type("caserver operator review")
+    shown = admin.type("caserver review")
     assert len(shown.splitlines()) < SCREEN, shown  # with room for a third host
     assert not re.search(r"(?m)^(FAIL|WARN +secret)", shown), shown
     (root,) = servers.leader().get(ROOTS).json()["Roots"]
     assert root["ID"] != forgery.root_id
-    assert "older than the secret" not in admin.type("caserver operator keyring status")
+    assert "older than the secret" not in admin.type("caserver secret")

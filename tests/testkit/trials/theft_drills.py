@@ -10,27 +10,26 @@ from tempfile import TemporaryDirectory
 
 from tests.testkit.builders.forgery import Forgery
 from tests.testkit.builders.web_certs import Pair, client_context
-from tests.testkit.manual import blocks
 from tests.testkit.processes.cluster import Node
-from tests.testkit.processes.installed import Terminal
+from tests.testkit.processes.installed import Terminal, commands_of
 from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import PROGRAMS, Site
-from tests.testkit.trials.planted import DOMAIN, Planted
+from tests.testkit.trials.planted import DOMAIN, Planted, partner_command
 
 HOST = "runbooks/stolen-host.md#steps"
 TOKEN = "runbooks/stolen-token.md#steps"
 REFUSED_WITHIN = 15.0  # seconds from the withdrawal to the reload of each program
 AGENT = (
-    "env -u CONSUL_HTTP_ADDR -u CONSUL_HTTP_TOKEN_FILE -u CASERVER_CLUSTER_SECRET_FILE "
+    "env -u CONSUL_HTTP_ADDR -u CONSUL_HTTP_TOKEN_FILE "
     "caserver workload -once -state-dir=state -service=shop -out=$PWD/out -join-file=join"
 )
-DOCTOR = "caserver connect ca doctor"
+DOCTOR = "caserver doctor"
 UNKNOWN = "unknown who else needs"
 
 
 def stolen_key(site: Site) -> None:
     """The files of a service are copied. Its host keeps working."""
-    node, (_, revoke, *_) = site.servers.followers()[0], blocks(HOST)
+    node, (_, revoke, *_) = site.servers.followers()[0], commands_of(HOST)
     stolen = _stolen(site, site.mesh.shop.files("shop"))
     _revoke(site, node, revoke, NAME="shop")
     _wait_for_refusals(site, stolen)
@@ -38,7 +37,7 @@ def stolen_key(site: Site) -> None:
 
 def stolen_host(site: Site) -> None:
     """A third host is stolen, with its key and its leaf."""
-    node, ((look, revoke), *_) = site.servers.followers()[0], blocks(HOST)
+    node, ((look, revoke), *_) = site.servers.followers()[0], commands_of(HOST)
     terminal = site.servers.on(node)
     _join(terminal, "shop-2")
     stolen = _stolen(site, terminal.home / "shop-2/out")
@@ -56,7 +55,7 @@ def stolen_host(site: Site) -> None:
 
 def stolen_token(site: Site) -> None:
     """With the management token, the thief plants one of everything, joins a host, and turns ACLs off."""
-    node, (replace, review, add_partner, (end_logins, revoke)) = site.servers.followers()[0], blocks(TOKEN)
+    node, (replace, review, (end_logins, revoke)) = site.servers.followers()[0], commands_of(TOKEN)
     terminal = site.servers.on(node)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(dir=terminal.home)))
@@ -73,20 +72,21 @@ def stolen_token(site: Site) -> None:
         found = terminal.type(*review, TIME=planted.since)
         planted.undo(found, terminal.run)
         (host,) = re.findall(r"(?m)^  new +(\S+)  intruder: shop", found)
-        terminal.run(f"caserver acl host delete -id={host}")
-        terminal.type(*add_partner, SERVICES="web", PARTNER_FILE=str(planted.partner_file.relative_to(terminal.home)))
+        terminal.run(f"caserver hosts delete {host}")
+        partner_file = str(planted.partner_file.relative_to(terminal.home))
+        terminal.type(partner_command(TOKEN), SERVICES="web", PARTNER_FILE=partner_file)
         terminal.type(end_logins)
         _revoke(site, node, [revoke])
 
         _wait_for_refusals(site, stolen)
         _require_refusal(terminal, "intruder")
         planted.require_dead(terminal.run)
-        terminal.run(f"caserver connect ca partner remove {DOMAIN}; caserver acl auth-method delete -name=honest")
+        terminal.run(f"caserver partners remove {DOMAIN}; caserver auth-methods delete honest")
 
 
 def _join(terminal: Terminal, name: str) -> None:
     """Let a host of the service ``shop`` join, and get a leaf."""
-    terminal.run(f"mkdir {name}; caserver acl join-token create -service=shop -host-name={name} -out={name}/join")
+    terminal.run(f"mkdir {name}; caserver invite {name} -service=shop -out={name}/join")
     terminal.run(f"cd {name}; {AGENT}")
 
 
@@ -107,9 +107,9 @@ def _stolen(site: Site, files: Path) -> Forgery:
 
 def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
     """Type a revocation on a follower, and kill the leader after the rotation."""
-    servers, terminal, (*_, force) = site.servers, site.servers.on(node), blocks(HOST)
+    servers, terminal, (*_, force) = site.servers, site.servers.on(node), commands_of(HOST)
     if servers.leader() is node:
-        terminal.run(f"caserver operator raft transfer-leader -id={servers.followers()[0].name}")
+        terminal.run(f"caserver cluster transfer-leader {servers.followers()[0].name}")
     leader, before = servers.leader(), _active_root(node)
     with ThreadPoolExecutor() as pool:
         typing = pool.submit(terminal.type, *commands, fails=None, within=2 * MOVED_WITHIN, **values)
