@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.testkit.manual import all_compared, blocks, page, steps
+from tests.testkit.manual import all_compared, blocks, compare, page, steps
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.processes.installed import commands_of
 from tests.testkit.processes.workload_agent import WorkloadAgent
@@ -73,7 +73,7 @@ def test_a_lost_server_rejoins_under_its_name(servers):
     all_compared("runbooks/lost-server.md")
 
 
-def test_the_runbooks_replace_a_lost_token_a_stolen_token_and_a_stolen_root(servers, tmp_path):
+def test_the_runbooks_replace_a_lost_token_and_then_a_stolen_one(servers, tmp_path):
     admin = servers.on(servers.nodes[0])
     admin.run("caserver invite web-1 -service=web -out=web.join")
     files = (f"-join-file={admin.home}/web.join", f"-state-dir={tmp_path}/state", f"-out={tmp_path}/web")
@@ -81,12 +81,11 @@ def test_the_runbooks_replace_a_lost_token_a_stolen_token_and_a_stolen_root(serv
         wait_for("the leaf", lambda: (tmp_path / "web/cert.pem").exists() or None)
         (admin.home / "cluster/management.token").write_text(replace_the_lost_token(servers.on(servers.leader())))
         admin.export(CONSUL_HTTP_TOKEN_FILE="cluster/management.token")
-        end_the_stolen_token(admin)
+        revoked = end_the_stolen_token(admin)
 
-        stolen = root_ids(admin)
-        admin.type(*steps("runbooks/stolen-root.md#steps"), within=REVOKED_WITHIN)
-
-        assert root_ids(admin).isdisjoint(stolen)
+    (revoke,) = steps("runbooks/stolen-root.md#steps")
+    assert revoke == steps("runbooks/stolen-token.md#steps")[-1]  # so one revocation serves both pages
+    compare(revoke, revoked)
     all_compared("runbooks/lost-token.md")
     all_compared("runbooks/stolen-token.md")
     all_compared("runbooks/stolen-root.md#steps")
@@ -103,34 +102,34 @@ def replace_the_lost_token(leader):
     leader.run("mv management.token lost.token")
     leader.export(CONSUL_HTTP_TOKEN_FILE="")
 
-    leader.type(*reset, INDEX=re.search(r"reset index: (\d+)", leader.type(*ask, fails=True))[1])
+    leader.type(*reset, INDEX=re.search(r"reset index: (\d+)", leader.type(*ask, fails=True, varying=r"write \d+"))[1])
     leader.export(CASERVER_HTTP_TOKEN_FILE=leader.run(f"{export}; echo $CASERVER_HTTP_TOKEN_FILE").strip())
     lost = json.loads(leader.run("caserver tokens read -self -format=json -token-file=lost.token"))["AccessorID"]
     assert lost[:8] in leader.type(list_)
     leader.type(delete, ID=lost[:8])
 
-    assert "ACL not found" in leader.run("caserver tokens -token-file=lost.token", fails=True)
+    assert "ACL not found" in leader.run("caserver acl token list -token-file=lost.token", fails=True)
     leader.export(CASERVER_HTTP_TOKEN_FILE="")
     return (leader.home / "management.token").read_text()
 
 
 def end_the_stolen_token(admin):
-    """Type stolen-token.md after a thief has made a token for the service ``shop``."""
-    replace, review, revoke = blocks("runbooks/stolen-token.md#steps")
+    """Type stolen-token.md after a thief has made a token for the service ``shop``. Return the output of ``revoke``."""
+    replace, review, (end_logins, revoke) = blocks("runbooks/stolen-token.md#steps")
     roots, since = root_ids(admin), f"{datetime.now(UTC):%FT%TZ}"
     admin.run("cp cluster/management.token stolen.token")
     admin.run("caserver tokens create -service-identity=shop -description=backup -out=planted.token")
 
     admin.type(*replace)
-    admin.run(
-        "caserver tokens delete "
-        + re.search(r'(\S+) .*"backup"', admin.type(*review, TIME=since).replace("new ", ""))[1]
-    )
-    admin.type(*revoke, within=REVOKED_WITHIN)
+    (planted,) = re.findall(r'new +(\S+) .*"backup"', admin.type(*review, TIME=since))
+    admin.run(f"caserver tokens delete -id={planted}")
+    admin.type(end_logins)
+    revoked = admin.type(revoke, within=REVOKED_WITHIN)
 
     assert root_ids(admin).isdisjoint(roots)
     for name in ("stolen", "planted"):
-        assert "ACL not found" in admin.run(f"caserver tokens read -self -token-file={name}.token", fails=True)
+        assert "ACL not found" in admin.run(f"caserver acl token read -self -token-file={name}.token", fails=True)
+    return revoked
 
 
 def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, tmp_path):
@@ -156,5 +155,7 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
 
     first.run("\n".join(end_tokens))
 
-    assert "ACL not found" in first.run(". cluster/admin.env; caserver tokens -token-file=old.token", fails=True)
+    assert "ACL not found" in first.run(
+        ". cluster/admin.env; caserver acl token list -token-file=old.token", fails=True
+    )
     assert first.run(". cluster/admin.env; caserver review").startswith("Management tokens: 1 ")
