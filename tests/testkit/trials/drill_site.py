@@ -125,6 +125,7 @@ def drill_site(
 def _set_up_monitoring(terminal: Terminal) -> Path:
     files = terminal.root / "etc/prometheus"
     files.mkdir()
+    terminal.run('mkdir cluster; cp "$CONSUL_CACERT" cluster/https-ca.pem')
     (commands,) = commands_of("guides/monitoring.md#set-it-up")
     terminal.type(*commands)
     return files

@@ -144,8 +144,9 @@ def full_disk(site: Site) -> None:
     link = site.alerted("CaserverWorkloadProblem", service="web")
     assert site.alerted("CaserverHolderFails", service="web", reason="WriteFailed") == link
     assert site.alerted("CaserverHolderAtRisk", service="web") == link
-    named = site.servers.on(leader).type(*_steps(site, link)[0], fails=True)
-    assert re.search(r"(?s)FAIL +holders: web on host .*: its agent cannot write the files.*breaks\s+in", named), named
+    site.servers.on(leader).type(*_steps(site, link)[0], fails=True)
+    named = site.servers.on(leader).run("caserver doctor", fails=True)
+    assert re.search(r"FAIL +holders +web on host .*: its agent cannot write the files.*breaks in", named), named
     look, retry = site.blocks(_follow(link, "runbooks/host-problem.md#a-full-disk"))
 
     def systemctl(command: str) -> None:
