@@ -33,6 +33,8 @@ COMPROMISED = "runbooks/stolen-root.md"
 STEP_BY_STEP = f"{COMPROMISED}#one-step-at-a-time"
 BREAKS = "services that break"  # in the plan of a withdrawal
 ROTATE = "caserver rotate"
+# The other servers close their connections to a hanging server after a while. Then it counts as down.
+_DOWN = r"(does not answer and may hang|is down or cut off)[^;]*;\s+the\s+next\s+failure\s+stops\s+the\s+CA"
 
 
 def compromised_root(site: Site, *, newer_than_backup: bool = False) -> None:
@@ -304,5 +306,5 @@ def _wait_for_active_root(site: Site, node: Node, *, within: float) -> None:
 def _restart_hanging(site: Site, node: Node, other: Node) -> None:
     look, restart = _steps(site, site.alerted("CaserverServerDown", instance=site.servers.https(node)))
     site.alerted("CaserverDegraded", code="ServerUnreachable")
-    assert re.search(f"FAIL +servers: {node.name} ", site.servers.on(other).type(*look, fails=True))
+    assert re.search(f"FAIL +servers: {node.name} ", site.servers.on(other).type(*look, fails=True, varying=_DOWN))
     site.servers.on(node).type(*restart)
