@@ -158,4 +158,4 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
     assert "ACL not found" in first.run(
         ". cluster/admin.env; caserver acl token list -token-file=old.token", fails=True
     )
-    assert first.run(". cluster/admin.env; caserver review").startswith("Management tokens: 1 ")
+    assert first.run(". cluster/admin.env; caserver operator review").startswith("Management tokens: 1 ")
