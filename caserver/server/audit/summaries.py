@@ -91,6 +91,8 @@ def _words(command: c.Command, before: CAState) -> str:
     match command:
         case c.SetDenied(denied=True):
             return "denied new leaves to service {it}"
+        case c.ActivateRoot() if not before.roots:
+            return "created the first root"
         case c.SetPendingKey(key=None):
             return "discarded the CSR"
         case c.SetJWTSettings(settings=None):
