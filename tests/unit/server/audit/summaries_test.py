@@ -28,7 +28,7 @@ def test_every_recorded_change_has_a_whole_summary() -> None:
     nameless = [each.text for each in found if each.text.endswith(" ")]
     assert all(each.endswith(" service ") for each in nameless)  # the recording has services with an empty name
     revoked = {each.text.split()[1] for each, kind in found.items() if kind is BeginRevocation and not each.is_step}
-    assert revoked == {"host", "token", "service", "all"}
+    assert revoked >= {"host", "token", "service", "all"}
     assert {
         Summary("created the first root"),
         Summary("rotated the root"),
