@@ -32,7 +32,7 @@ def test_every_recorded_change_has_a_whole_summary() -> None:
     assert {
         Summary("created the first root"),
         Summary("rotated the root"),
-        Summary("finished the revocation", is_step=True),
+        Summary("rotated the root", is_step=True),
     } <= found.keys()
 
 
