@@ -121,9 +121,10 @@ def end_the_stolen_token(admin):
     admin.run("caserver tokens create -service-identity=shop -description=backup -out=planted.token")
 
     admin.type(*replace)
-    (planted,) = re.findall(r'new +(\S+) .*"backup"', admin.type(*review, TIME=since))
+    changes = admin.type(*review, TIME=since, varying=r"tokens: \d+")  # also those deleted earlier in that second
+    (planted,) = re.findall(r'new +(\S+) .*"backup"', changes)
     admin.run(f"caserver tokens delete -id={planted}")
-    admin.type(end_logins)
+    admin.type(end_logins, varying=r"\d+ of hosts")
     revoked = admin.type(revoke, within=REVOKED_WITHIN)
 
     assert root_ids(admin).isdisjoint(roots)
