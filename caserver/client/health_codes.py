@@ -18,7 +18,8 @@ CODES = {
         "check that a majority of the servers runs and reaches each other",
     ),
     "NotFounded": Code(
-        "A new cluster cannot form yet, usually because some of its servers have not started.",
+        "A new cluster cannot form yet, usually because some of its servers have not started. A server with the flag "
+        "`-rejoin` only joins an existing cluster.",
         "start the servers that the reason names; remove -rejoin in a new cluster",
     ),
     "NotListed": Code(
@@ -58,7 +59,7 @@ CODES = {
     ),
     "ClockSkew": Code(
         "The [clock](health.md#clocks) of this server has jumped, or differs from the majority of the servers by more "
-        "than 30 seconds.",
+        "than 30 seconds. The clock must then stay correct for a minute before the server signs again.",
         "set the clock right; a leader signs again after a steady minute",
     ),
     "CANotInitialized": Code(
@@ -66,7 +67,8 @@ CODES = {
         "wait a moment; then look for CATrouble",
     ),
     "CATrouble": Code(
-        "The leader cannot use the CA, for example because the configuration of the CA is wrong.",
+        "The leader cannot use the CA, for example because the configuration of the CA is wrong. Correct the "
+        "configuration of a new CA in the setting `ca_config`, and of an existing CA with `caserver config set`.",
         "follow the reason: correct ca_config or write a configuration",
     ),
     "CARootExpired": Code(
@@ -126,12 +128,12 @@ CODES = {
     "PartnerBundleStale": Code(
         "The cluster's copy of the roots of a [partner](partners.md) may be outdated or incomplete. Usually, the "
         "leader has been unable to fetch these roots for 15 seconds. The reason names any other cause, such as a "
-        "bundle from a file that expires within 30 days.",
+        "bundle from a file that expires within 30 days. In the advice, the way means the network connection.",
         "repair the way from the leader to the partner, or follow the reason; the last bundle stays",
     ),
     "PartnerBehind": Code(
         "For a minute, a partner has not confirmed a change of this cluster: a new root, a withdrawn root, or a new "
-        "JWT key.",
+        "JWT key. In the advice, the way means the network connection.",
         "repair the way from the partner's leader to these servers; its own doctor has the reason",
     ),
     "TokensNearLimit": Code(

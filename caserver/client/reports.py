@@ -2,6 +2,9 @@
 
 The owner says what its programs use, and the feed what it has from the servers. A report has only the services that have
 changed. It waits for a change that is under way, so that each step of a rotation costs one request. A failure never waits.
+
+The servers tell workload agents apart by their machine and the path of their state file. That path must change with a
+reload: after a restart with another path, a revocation waits for an agent that no longer exists.
 """
 
 from __future__ import annotations

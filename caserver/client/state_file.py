@@ -1,4 +1,8 @@
-"""Identities in one file, with which a client continues after a restart."""
+"""Identities in one file, with which a client continues after a restart.
+
+Without ``state_dir`` or ``state_file``, the file of a workload agent lies beside the files or the socket of a service, and
+has no private keys.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Find out which roots a TLS server trusts, before outdated ones make it reject its clients.
 
 A server shows them in two ways: it may name them when it asks for a client certificate, and it accepts or rejects a chain.
+
+With a leaf of a withdrawn root, a rejection is the wanted result, although ``doctor`` then exits with 1. With any
+certificate, ``doctor`` also presents a damaged copy, to see whether the handshake verifies clients at all.
 """
 
 from __future__ import annotations

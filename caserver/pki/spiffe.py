@@ -5,6 +5,9 @@ A trust domain is ``<cluster ID>.consul``, or a name that an operator chose. Onl
 A service is ``spiffe://<trust domain>/ns/default/dc/<dc>/svc/<service>``, with the service percent-encoded as Go's
 ``url.URL`` writes a path: Consul's agents put that into their CSRs. URIs are decoded only here;
 all other code compares decoded names.
+
+As in Consul, a service name such as ``a:b`` gets a leaf, although strict SPIFFE libraries accept only letters, digits,
+``.``, ``-`` and ``_``.
 """
 
 from __future__ import annotations

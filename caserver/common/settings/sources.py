@@ -3,6 +3,8 @@
 Tables merge key by key, and lists that forbid something add up; any other value is replaced. Every value keeps its
 origin (file and line, variable or flag), so that messages can name it. The name of a key tells the kind of its
 value, such as a path for ``*_file``, so each value is read like the flag of that kind.
+
+In a file, ``${dir}`` is the directory of that file. Other relative paths begin in the working directory.
 """
 
 from __future__ import annotations

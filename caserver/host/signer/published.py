@@ -2,6 +2,8 @@
 
 It follows the rules of the workload agent in ``client.model.roots``. All times are those of Kubernetes: all signers
 share that clock, and no server with a wrong one ends a wait.
+
+Pods should select the bundle by ``signerName``. By ``name``, the kubelet serves old roots for up to five minutes.
 """
 
 from __future__ import annotations

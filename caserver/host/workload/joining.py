@@ -2,6 +2,9 @@
 
 ``host.key`` identifies the host, and is new for each join string. ``joined.json`` has the addresses and CAs of the servers.
 Each join string is applied once, so a file that stays on the host never brings a replaced CA back.
+
+A joined host also takes a new join string after SIGHUP. The string must name all services of the host; if the join fails,
+the host goes on as before. An interrupted join can be repeated with the same string.
 """
 
 from __future__ import annotations

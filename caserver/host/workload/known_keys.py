@@ -41,8 +41,8 @@ AGENT_SETTINGS = (
     ),
     Setting(
         "join",
-        "A block with `token_file` and `key_file`, to join with a bare join token instead of a join string. You must "
-        "then set `servers` and `ca_file` yourself. The workload agent creates a new host key in `key_file` for each "
+        "A block with `token_file` and `key_file`, to join with a join token, which is only the secret part of a join "
+        "string. You must then set `servers` and `ca_file` yourself. The workload agent creates a new host key in `key_file` for each "
         "join token.",
     ),
     Setting(

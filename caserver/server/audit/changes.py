@@ -2,6 +2,9 @@
 
 Every command is in ``ROUTINE`` or has a topic in ``_TOPICS``; otherwise the import fails. The rows in
 ``state.machine.members`` decide which members of the state a line can show.
+
+A line without ``accessor`` and ``address`` describes a change that a server made itself. ``outcome`` is ``unknown`` if the
+leader could not tell whether the change took effect.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Collects audit records on the event loop and writes them in a thread, so that a slow disk delays nothing.
 
 While the file cannot be written, a limited number of records wait. The number of lost records is written later.
+
+With ``required``, a server that cannot write delivers no new leaf, and a leader hands its leadership over. Changes go on,
+because the repair may need them.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ resumes when the clocks have agreed for ``STEADY`` seconds. Raft does not use th
 
 A machine may start with a wrong clock that is corrected a moment later. So the CA removes nothing before the clock has been
 watched for ``STEADY`` seconds.
+
+A follower with a wrong clock keeps serving, because tokens expire by the clock of the majority. With only two servers in
+reach, each goes by its own clock, so a server that is ahead refuses valid tokens.
 """
 
 from __future__ import annotations

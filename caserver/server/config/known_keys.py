@@ -200,8 +200,8 @@ HTTP_SETTINGS = (
     ),
     Setting(
         "limits.http_unauthenticated_per_second",
-        "How many requests without a valid token the server begins each second while ACLs are on. 0 means no limit. "
-        "The former name `limits.http_strangers_per_second` still works.",
+        "How many requests without a valid token the server handles each second while ACLs are on. "
+        "Further requests wait. 0 means no limit. The former name `limits.http_strangers_per_second` still works.",
         default=100,
     ),
     Setting("limits.leaf_cache_max", "How many leaves this server keeps in its cache.", default=10_000),

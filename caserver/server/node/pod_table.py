@@ -1,6 +1,9 @@
 """An index of the receipts that matter for pods, and the signers of their clusters.
 
 A pod has a receipt for each hour of a day, but uses only the last ones. Signers ask often, so no request walks all receipts.
+
+A pod with several leaves is behind until a new leaf outlives each old leaf. So after the lifetime of leaves was shortened, a
+revocation also waits for the longer leaves, unless the pods restart. With the defaults, 10,000 pods fill the ledger.
 """
 
 from __future__ import annotations

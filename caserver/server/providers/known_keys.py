@@ -44,8 +44,8 @@ PKCS11_SETTINGS = (
 VAULT_SETTINGS = (
     Setting(
         "Address",
-        "The URL of Vault. Without this key, the leader also uses `VAULT_TOKEN` and the other `VAULT_` variables of "
-        "its environment. Answers then have the read-only keys `AddressSource` and `TokenSource`.",
+        "The URL of Vault. Without this setting, the leader also uses `VAULT_TOKEN` and the other `VAULT_` variables of "
+        "its environment. The configuration that you read then names these variables in `AddressSource` and `TokenSource`.",
         otherwise="`VAULT_ADDR` of the leader",
     ),
     Setting("TokenFile", "A file that contains the Vault token, instead of `Token`."),

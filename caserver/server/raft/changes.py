@@ -6,6 +6,8 @@ Two lists that differ by one server have no separate majorities. These rules kee
 * A majority of the present list and of the new one must confirm the leader after the request has arrived.
 * A new server must be among them, so it has its log and its vote before any election can need them.
 * The leader never removes itself. It hands leadership over, and its successor removes it.
+
+An addition without an answer may still take effect. To give it up, the operator repeats the removal until that succeeds.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 No command records a token. In its place, the lease of a majority proves that this server still leads.
 
 The claim ``iat`` lies a little in the past, because some libraries refuse a token from ahead of their own clock.
+
+From a ``CSRMaxPerSecond`` of 2 on, the leaves of a caller go before its tokens.
 """
 
 from __future__ import annotations

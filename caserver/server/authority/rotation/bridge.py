@@ -1,6 +1,9 @@
 """Step 1 of a rotation: plan the change. This part decides how proxies get from the active root to the next one.
 
 It is the only such decision. The plan makes it for the root that it expects, and step 3 for the root that was created.
+
+A return to a listed root needs no cross-signature if the path length allows none, or if a third root is listed. The plan
+then warns that programs which have only a later root reject the leaves.
 """
 
 from __future__ import annotations

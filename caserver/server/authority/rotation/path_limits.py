@@ -1,6 +1,9 @@
 """Step 1 of a rotation: plan the change. This part finds limits of listed roots that the new chain would break.
 
 The handshakes of step 3 find them, too, but only after the provider has created something, and without a remedy.
+
+A root with ``pathlen:N`` allows N rotations, until two leaf lifetimes after it was replaced. An intermediate in Vault counts
+as one further step.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Foresees the waits of a revocation that would begin now, if all holders follow. Pure functions.
 
 ``revocation_progress`` decides on the real waits; a test compares the two.
+
+The estimate lacks twice the ``exec_roots_spread`` of the hosts, because the servers do not know that setting in advance.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Decides what comes along from a snapshot of Consul, and computes the first state of the new cluster from it."""
+"""Decides what comes along from a snapshot of Consul, and computes the first state of the new cluster from it.
+
+A CA in Vault can also move without a snapshot, while Consul lists only one root. The new cluster then takes the root at
+Consul's ``root_pki_path``, and has no tokens. If that root has no URI, ``cluster_id`` must be Consul's trust domain without
+``.consul``.
+"""
 
 from __future__ import annotations
 

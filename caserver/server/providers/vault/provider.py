@@ -9,6 +9,9 @@ looks for the result of an earlier attempt, because the leader can change at any
 A change of ``Address``, ``IntermediatePKIPath``, ``IntermediateCertTTL``, ``LeafDNSNames`` or the key type creates a new
 intermediate below the same root. A change of the token, a TLS setting, a limit or ``LeafCertTTL`` is only stored. An
 intermediate never outlives its root, and is renewed at half of its lifetime.
+
+The role allows only names below ``LeafDNSNames``. A grant of another name or an IP address widens it to all names except
+wildcards.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ Three kinds of unused keys stay in the device, and the operator must destroy the
 another cluster, a key that is newer than a restored backup, and the key of a CSR whose leader was lost before it answered.
 ``cleanups`` and ``doctor`` name the first kind, and a restore into the running cluster names the second kind. Nothing names
 the third kind.
+
+The audit trail lists the keys that are still in use as ``device_keys``.
 """
 
 from __future__ import annotations

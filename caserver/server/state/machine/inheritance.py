@@ -3,6 +3,8 @@
 A cluster that starts from a backup has the same names for its keys as the cluster that saved the backup. That cluster may
 still run, as during a drill, and no server can tell. So a cluster destroys only the keys that it has made since it took a
 backup of another cluster. After a restore of one of its own backups, the keys that it knows stay its own.
+
+If a release before level 4 made a restore, everything from before the finish of the upgrade counts as inherited.
 """
 
 from __future__ import annotations

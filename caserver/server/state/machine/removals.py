@@ -2,6 +2,9 @@
 
 The memory exists from cluster level 2 on. A restore merges that of the cluster with that of the snapshot. ``KINDS``, at
 the end of this file, has one row for each kind of removal: its limit, and its rule for that merge.
+
+The cluster remembers only the latest deleted hosts and revoked tokens. If it has forgotten a deleted host, a restore brings
+back no host of that age.
 """
 
 from __future__ import annotations

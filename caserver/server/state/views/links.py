@@ -9,6 +9,8 @@ its holders renew just before it ends.
 New leaves come without a link in its last ten minutes. Caches renew their leaves then, and ``X-Caserver-Renew-After`` tells
 clients that time. A link is too short if Consul or an earlier release made it, if its issuer expires, or if ``LeafCertTTL``
 was raised after the rotation.
+
+A link that an operator supplies keeps the old root listed until the link expires or the root is withdrawn.
 """
 
 from __future__ import annotations
