@@ -143,7 +143,7 @@ HTTP_SETTINGS = (
     Setting("tls_min_version", "The oldest TLS version that HTTPS accepts: `tls12` or `tls13`.", default="tls12"),
     Setting(
         "tls_cipher_suites",
-        "The cipher suites for TLS 1.2, with names such as `TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256`. The server "
+        "The cipher suites for TLS 1.2, by their IANA names, which begin with `TLS_ECDHE_`. The server "
         "ignores unsafe suites, and logs a warning.",
         otherwise="all safe suites",
     ),
@@ -201,7 +201,7 @@ HTTP_SETTINGS = (
     Setting(
         "limits.http_unauthenticated_per_second",
         "How many requests without a valid token the server handles each second while ACLs are on. "
-        "Further requests wait. 0 means no limit. The former name `limits.http_strangers_per_second` still works.",
+        "Further requests wait. 0 means no limit. The former name `http_strangers_per_second` still works.",
         default=100,
     ),
     Setting("limits.leaf_cache_max", "How many leaves this server keeps in its cache.", default=10_000),
@@ -288,7 +288,7 @@ CA_SETTINGS = (
         "The SHA-256 hash of the first management token, in hex. Use it instead of `initial_management` to keep the "
         "token itself off the server.",
     ),
-    Setting("acl.tokens.master", "An older name for `acl.tokens.initial_management`."),
+    Setting("acl.tokens.master", "An older name for `initial_management`."),
     Setting(
         "acl.tokens.agent",
         "Has no effect, because servers need no token. It is accepted so that files written for Consul load.",
