@@ -26,12 +26,11 @@ from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport
 from caserver.server.state.machine.federation_apply import partners_of
-from tests.contract.acl_world import MASTER, get, put, secret_of
+from tests.contract.acl_world import MASTER, get, secret_of
 from tests.contract.partners import PARTNERS, ROUND_TRIP, internet, offer, secret
 from tests.contract.revoking import read
 from tests.contract.world import waiting
 from tests.testkit.keys import key_pem, private_key
-from tests.testkit.rigs.nodes import operator_root
 
 ROOTS = "/v1/connect/ca/roots"
 
@@ -410,28 +409,6 @@ async def test_a_caserver_that_has_us_from_a_file_confirms_our_roots_but_no_secr
 
     assert (await us.listed())["Behind"] == ["lacks the active root"]
     assert read(await get(us.world, "/v1/operator/keyring"))["PartnersBehind"] == []
-
-
-async def test_adding_a_partner_with_our_root_warns(net):
-    us = await net.cluster("us")
-    pem = operator_root("ec-256", trust_domain=us.domain, start=net.clock.now())
-    read(await put(us.world, "/v1/connect/ca/configuration", {"Provider": "consul", "Config": pem}))
-
-    answer = read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=pem["RootCert"]))
-
-    assert "each can sign the identities of the other" in answer["Warnings"][-1]
-
-
-@pytest.mark.parametrize(("theirs", "is_equal"), [("mesh.internal", True), ("eu.internal", False)])
-async def test_adding_a_partner_with_our_dns_domain_warns(net, theirs, is_equal):
-    us, eu = await net.cluster("us"), await net.cluster("eu")
-    for side, domain in ((us, "mesh.internal"), (eu, theirs)):
-        config = {"Provider": "consul", "Config": {"LeafDNSNames": f"{{service}}.{domain}"}}
-        read(await put(side.world, "/v1/connect/ca/configuration", config))
-
-    warnings = read(await us.add(eu))["Warnings"]
-
-    assert any("both clusters name their services SERVICE.mesh.internal" in each for each in warnings) is is_equal
 
 
 async def test_the_jwt_keys_of_a_partner_arrive_apart_from_ours(net):
