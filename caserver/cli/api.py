@@ -84,8 +84,14 @@ class API:
         warn([*_ignored_tls(parsed, settings), *ignored_tokens])
         others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
         self.client = Failover(settings, others, complete) if others else OneServer(complete(settings))
+        self._servers = settings, others, complete
         self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
         self._stale = {"stale": ""} if parsed.switch("stale") else {}
+
+    def for_threads(self, read_timeout: float) -> Client:
+        """Return a further client of the same servers, which threads can share."""
+        settings, others, complete = self._servers
+        return Failover(replace(settings, read_timeout=read_timeout), others, complete)
 
     def call(
         self,

@@ -14,7 +14,7 @@ def _ui(parsed: Parsed, environ: Mapping[str, str]) -> None:
     status = api.get("Error opening the page", "/v1/connect/ca/status", stale="")
     from caserver.cli.ui_session import run  # noqa: PLC0415 - loads aiohttp
 
-    run(api.client, status["Datacenter"], environ, may_open=not parsed.switch("no-browser"))
+    run(api, status["Datacenter"], environ, may_open=not parsed.switch("no-browser"))
 
 
 COMMANDS = (

@@ -79,9 +79,12 @@ _BEAT = 15.0  # seconds between two bytes of the open request; writing shows tha
 class Gateway:
     """Serves the page on one port, for the browsers that have opened a link."""
 
-    def __init__(self, client: Client, clock: Clock, entropy: Entropy, on_open: Callable[[], object]) -> None:
-        """Several threads call ``client``. ``on_open`` is called when a browser has used the link."""
-        self._client, self._clock, self._entropy, self._on_open = client, clock, entropy, on_open
+    def __init__(
+        self, reader: Client, writer: Client, clock: Clock, entropy: Entropy, on_open: Callable[[], object]
+    ) -> None:
+        """Several threads call ``reader`` for GET, and ``writer`` for PUT. ``on_open`` is called when a browser has used the link."""
+        self._reader, self._writer = reader, writer
+        self._clock, self._entropy, self._on_open = clock, entropy, on_open
         self._files = page_files(is_local=True)
         self._code, self._code_ends = "", 0.0
         self._secrets: list[str] = []
@@ -174,8 +177,8 @@ class Gateway:
             raise web.HTTPServiceUnavailable(text="too many requests wait for the servers; try again later")
         self._forwarded += 1
         try:
-            body = None if method == "GET" else await request.read()
-            call = partial(self._client.call, method, path, query=dict(request.query), body=body, idempotency_key=key)
+            client, body = (self._reader, None) if method == "GET" else (self._writer, await request.read())
+            call = partial(client.call, method, path, query=dict(request.query), body=body, idempotency_key=key)
             answer = await DetachedWorkers().run(call)
         except UnexpectedResponse as exc:  # health and readiness have a document with their bad news
             kind = "application/json" if exc.text.startswith("{") else "text/plain"

@@ -20,65 +20,35 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
-from caserver.cli.failover import Failover
+from caserver.cli.api import API
 from caserver.cli.output import complain, say
 from caserver.cli.ui_gateway import ADDRESS, LINK_LIFETIME, Gateway
-from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.common.environment import SystemClock, SystemEntropy
-from caserver.common.text.quoting import without_password
 
+# Seconds. After this time, a read goes on at the next server. A server without a leader answers after 7 seconds, and a blocking
+# query of the page after 5.
+_READ_TIMEOUT = 10.0
+_WRITE_TIMEOUT = 140.0  # longer than a server takes for a change, and shorter than the page waits
 _REDIRECT = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="0;url={link}">
 <title>caserver</title><a href="{link}">Open the page of caserver</a></html>
 """
 
 
-def run(client: Client, datacenter: str, environ: Mapping[str, str], *, may_open: bool) -> None:
+def run(api: API, datacenter: str, environ: Mapping[str, str], *, may_open: bool) -> None:
     """Serve the page until a signal ends the command."""
     logging.getLogger("aiohttp.server").disabled = True  # another user's malformed requests must not reach the terminal
-    asyncio.run(_Session(_SharedFailover(client), datacenter, environ, _browser(environ) if may_open else []).run())
-
-
-class _SharedFailover(Failover):
-    """Calls the servers of a command from several threads, for hours.
-
-    Each call opens a new connection, because a server that hangs then fails within seconds, at the handshake.
-    """
-
-    def __init__(self, client: Client) -> None:
-        first, *others = client._servers if isinstance(client, Failover) else [client._settings]  # noqa: SLF001 - not offered to programs
-        super().__init__(first, [each.address for each in others], lambda server: server)
-        self._reads.calls_max = 0
-        self._followed = first  # has answered the last blocking query
-        self._reported: set[str] = set()
-
-    def call(self, method: str, path: str, *, query: Mapping[str, str] | None = None, **others: Any) -> Answer:
-        """Like ``Failover.call``. The first blocking query at another server returns at once, so that the page shows it."""
-        if not (query and "index" in query):
-            return super().call(method, path, query=query, **others)
-        if (server := self._followed) is self._servers[0]:
-            with suppress(ClientError):
-                return Client(server).call(method, path, query=query)
-        answer = super().call(method, path, query={**query, "index": "0"})
-        self._followed = self._servers[0]
-        return answer
-
-    def _leave(self, server: ClientSettings, error: ClientError, *, is_last: bool) -> None:
-        """Try this server last from now on. Warn only once: the page goes on asking during an outage, and shows that outage."""
-        self._servers = [*(each for each in self._servers if each is not server), server]
-        if server.address not in self._reported:
-            self._reported.add(server.address)
-            complain(f"Warning: {without_password(server.address)} failed: {' '.join(str(error).split())}")
+    asyncio.run(_Session(api, datacenter, environ, _browser(environ) if may_open else []).run())
 
 
 class _Session:
     """One run of the command."""
 
-    def __init__(self, client: Client, datacenter: str, environ: Mapping[str, str], browser: list[str]) -> None:
+    def __init__(self, api: API, datacenter: str, environ: Mapping[str, str], browser: list[str]) -> None:
         self._datacenter, self._environ, self._browser = datacenter, environ, browser
-        self._gateway = Gateway(client, SystemClock(), SystemEntropy(), self._opened)
+        reader, writer = api.for_threads(_READ_TIMEOUT), api.for_threads(_WRITE_TIMEOUT)
+        self._gateway = Gateway(reader, writer, SystemClock(), SystemEntropy(), self._opened)
         self._redirect: Path | None = None
 
     async def run(self) -> None:

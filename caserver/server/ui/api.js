@@ -3,7 +3,7 @@
 import { IS_LOCAL } from './program.js';
 import { ended, sessionHeaders } from './session.js';
 
-const TIMEOUT = IS_LOCAL ? 30e3 : 15e3; // `caserver ui` may have to try several servers
+export const TIMEOUT = IS_LOCAL ? 30e3 : 15e3; // `caserver ui` may have to try several servers
 const BAD_GATEWAY = 502;
 
 /** Address of the API. A proxy may serve it below a path. */

@@ -4,12 +4,13 @@
 // has indexes, and only what has changed is read again. Reads accept the state of this server, so the page works without a
 // leader. What only the leader knows then stays as it was.
 
-import { ask, hasToken } from './api.js';
+import { TIMEOUT, ask, hasToken } from './api.js';
 import { IS_LOCAL } from './program.js';
 import { ended } from './session.js';
 
 const AUDIT_ENTRIES = 200; // all that the leader keeps: automatic ones must not displace the change of a person
-const WAIT = 30; // seconds of a blocking query; common proxies end a request after 60
+// Seconds of a blocking query. Common proxies end a request after 60, and `caserver ui` takes 10 for a server that hangs.
+const WAIT = IS_LOCAL ? 5 : 30;
 const PAUSE = 1e3; // after a failure
 const PULSE = 5e3; // between two looks at what has no index
 const REFUSED = 403, SERVER_ERROR = 500;
@@ -113,7 +114,7 @@ async function followStatus(signal) {
   let index = 0, known = { Indexes: {} }; // the last answer
   while (!signal.aborted) {
     await isVisible();
-    const answer = await receive('status', `/v1/connect/ca/status?stale&index=${index}&wait=${WAIT}s`, (WAIT + 15) * 1e3);
+    const answer = await receive('status', `/v1/connect/ca/status?stale&index=${index}&wait=${WAIT}s`, WAIT * 1e3 + TIMEOUT);
     if (answer?.status === REFUSED) return; // and so would be the other parts
     if (answer?.ok) {
       const { Leader, Indexes } = answer.data;

@@ -28,7 +28,7 @@ class Rig:
         self.http, self.clock = http, ManualClock()
         self.calls, self.failure, self.may_answer = [], None, threading.Event()
         self.may_answer.set()
-        self.gateway = Gateway(self, self.clock, SystemEntropy(), lambda: None)
+        self.gateway = Gateway(self, self, self.clock, SystemEntropy(), lambda: None)
         self.secret = ""
 
     def call(self, method, path, **given):
