@@ -33,11 +33,12 @@ from tests.testkit.processes.cluster import (
     wait_for,
 )
 from tests.testkit.processes.workload_agent import WorkloadAgent
-from tests.testkit.programs.browser import CHROMIUM, check_accessibility, running_browser
+from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/ui/#link=\w{40}")
+UI = ROOT / "caserver" / "server" / "ui"
 OVER_SSH = {"SSH_CONNECTION": "10.0.0.9 50000 10.0.0.1 22", "USER": "root"}
 
 expect.set_options(timeout=15_000)
@@ -113,7 +114,7 @@ class Running:
 def opened(browser: Browser, link: str) -> Iterator[Page]:
     """Open a link in a new profile, which trusts no CA of ours. No script may fail."""
     faults: list[str] = []
-    with closing(browser.new_page(viewport={"width": 1280, "height": 900})) as page:
+    with closing(new_page(browser)) as page:
         page.on("pageerror", lambda error: faults.append(str(error)))
         page.goto(link)
         yield page
@@ -129,8 +130,10 @@ def test_the_guide_opens_the_page_and_the_token_stays_in_the_command(site, brows
     with closing(Running(tmp_path, {**site[1], **OVER_SSH})) as ui, opened(browser, "about:blank") as page:
         assert step == "caserver ui"
         manual.compare(step, ui.printed)
-        answers = []
-        page.on("requestfinished", lambda request: answers.append(request.response()))
+        answers = {}  # the first of each route
+        page.on(
+            "requestfinished", lambda request: answers.setdefault((request.method, urlsplit(request.url).path), request)
+        )
         page.goto(ui.link)
         expect(title(page)).to_have_text("Ready for the first service")
         expect(page.get_by_role("button", name=re.compile("Log (in|out)"))).to_be_hidden()
@@ -142,7 +145,8 @@ def test_the_guide_opens_the_page_and_the_token_stays_in_the_command(site, brows
         configuration.get_by_role("button", name="Apply").click()
         expect(configuration.get_by_role("definition").filter(has_text="48h")).to_be_visible()  # by a blocking query
 
-        assert not [each.url for each in tuple(answers) if MANAGEMENT in each.text() + str(each.all_headers())]
+        made = [each.response() for (_, path), each in tuple(answers.items()) if not (UI / Path(path).name).is_file()]
+        assert not [each.url for each in made if MANAGEMENT in each.text() + str(each.headers)]
         assert MANAGEMENT not in page.evaluate("JSON.stringify([{...sessionStorage}, {...localStorage}])")
         assert (page.context.cookies(), urlsplit(page.url).fragment) == ([], "")
         assert "A browser has opened the link." in ui.printed

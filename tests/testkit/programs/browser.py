@@ -23,6 +23,13 @@ def running_browser() -> Iterator[Browser]:
             browser.close()
 
 
+def new_page(browser: Browser) -> Page:
+    """Open a tab in a new profile. Its timers wait at most a second, so that no test waits for the page's next look."""
+    page = browser.new_page(viewport={"width": 1280, "height": 900})
+    page.add_init_script("{ const real = setTimeout; setTimeout = (task, ms) => real(task, Math.min(ms, 1e3)); }")
+    return page
+
+
 def check_accessibility(page: Page) -> None:
     """Look for violations of accessibility rules in the light design, and of those on colours in the dark one."""
     page.emulate_media(color_scheme="dark")
