@@ -22,7 +22,7 @@ from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
-from tests.testkit.programs.browser import CHROMIUM, check_accessibility, running_browser
+from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
 
@@ -53,7 +53,7 @@ def browser() -> Iterator[Browser]:
 def opened(browser: Browser, node: Node, *, log_in: bool = True, token: str = MANAGEMENT) -> Iterator[Page]:
     """Open the page; no script may fail, and the policy may block nothing."""
     faults: list[str] = []
-    page = browser.new_page(viewport={"width": 1280, "height": 900})
+    page = new_page(browser)
     page.on("pageerror", lambda error: faults.append(str(error)))
     page.on("console", lambda message: faults.append(message.text) if "Policy" in message.text else None)
     page.goto(f"{node.url}/ui/")
@@ -204,7 +204,8 @@ def test_without_the_permission_for_hosts_the_rest_is_shown(cluster: Cluster, br
     token = node.put("/v1/acl/token", {"Policies": [{"Name": "look"}]}, token=MANAGEMENT).json()["SecretID"]
     with opened(browser, node, token=token) as page:
         expect(page.get_by_role("region", name="Hosts")).to_contain_text("needs the permission acl:read")
-        expect(page.get_by_role("region", name="Audit")).to_contain_text("created policy look")
+        expect(page.get_by_role("region", name="Audit")).to_contain_text("Set policy")
+        expect(page.get_by_role("region", name="Audit")).not_to_contain_text("look")
         expect(page.get_by_role("heading", level=1)).to_have_text("The CA is healthy")
 
 
@@ -253,14 +254,14 @@ def test_the_audit_says_who_did_what_and_folds_automatic_steps(tmp_path: Path, b
             audit = page.get_by_role("region", name="Audit")
             expect(audit.get_by_role("rowheader")).to_have_text(
                 [
-                    re.compile(r"^Bootstrap Token.* created token “web”$"),
+                    re.compile(r'^Bootstrap Token.* created token "web"$'),
                     re.compile(r"^Bootstrap Token.* created a join string for web$"),
                     "A caller without a token created a management token with the bootstrap secret",
                 ]
             )
             audit.get_by_text("automatic steps").click()
             node.put("/v1/acl/token", {"Description": "caserver connect ca rotate <b>"}, token=token).json()
-            expect(audit.get_by_role("rowheader").first).to_contain_text("“caserver connect ca rotate <b>”")
+            expect(audit.get_by_role("rowheader").first).to_contain_text('"caserver connect ca rotate <b>"')
             expect(audit.get_by_role("rowheader", name="caserver initialized ACLs")).to_be_visible()  # still unfolded
 
 

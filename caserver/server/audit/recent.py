@@ -8,12 +8,13 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import cache, partial
 from itertools import islice
 
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.server.acl.permissions import Caller
+from caserver.server.acl.permissions import Caller, Permission
 from caserver.server.acl.refusals import Refusal
 from caserver.server.audit.summaries import Summary
 from caserver.server.operations.cluster import AuditRead, ReadAudit, RecentEvent
@@ -31,11 +32,21 @@ _IMPLIED = {"roots", "active_root", "signing_key", "tokens", "policies", "level"
 class RecentEvents:
     """The latest changes and refusals."""
 
-    def __init__(self, clock: Clock, *, server: str, level: Callable[[], int] = lambda: 0) -> None:
-        """``level`` returns the cluster level. A server of a former release cannot read an event with a summary."""
-        self._clock, self._level = clock, level
+    def __init__(
+        self,
+        clock: Clock,
+        *,
+        server: str,
+        level: Callable[[], int] = lambda: 0,
+        may: Callable[[Caller, Permission | None], bool] = lambda _, needs: needs is None,
+    ) -> None:
+        """``level`` returns the cluster level. A server of a former release cannot read an event with a summary.
+
+        ``may`` says whether a caller has a permission. A summary is left out if it names something that the caller may not see.
+        """
+        self._clock, self._level, self._may = clock, level, may
         self._server = server
-        self._changes = deque[RecentEvent](maxlen=KEPT)
+        self._changes = deque[tuple[RecentEvent, Summary | None]](maxlen=KEPT)
         self._refusals = deque[RecentEvent](maxlen=KEPT)
         self.handlers: Handlers = {ReadAudit: self._read}
 
@@ -57,12 +68,7 @@ class RecentEvents:
         if fields.get("outcome") == "unknown":
             details.append("outcome unknown")
         action = _words(operation) + (f": {', '.join(details)}" if details else "")
-        self._add_change(self._event(who.get("accessor", ""), who.get("address", ""), action), summary)
-
-    def _add_change(self, event: RecentEvent, summary: Summary | None) -> None:
-        if summary is not None and self._level() >= SUMMARIES_LEVEL:
-            event = replace(event, summary=summary.text, is_step=summary.is_step)
-        self._changes.appendleft(event)
+        self._changes.appendleft((self._event(who.get("accessor", ""), who.get("address", ""), action), summary))
 
     def add_refusal(self, refusal: Refusal, count: int) -> None:
         """Add a refusal that happened ``count`` times."""
@@ -73,8 +79,13 @@ class RecentEvents:
     def _event(self, accessor: str, address: str, action: str, *, needs: str = "") -> RecentEvent:
         return RecentEvent(epoch_seconds(self._clock), accessor, address, action, needs)
 
-    async def _read(self, _caller: Caller, request: ReadAudit) -> AuditRead:
-        events = sorted((*self._changes, *self._refusals), key=lambda each: -each.at)
+    async def _read(self, caller: Caller, request: ReadAudit) -> AuditRead:
+        is_readable, may = self._level() >= SUMMARIES_LEVEL, cache(partial(self._may, caller))
+        changes = (
+            replace(event, summary=summary.text) if summary and is_readable and may(summary.needs) else event
+            for event, summary in self._changes
+        )
+        events = sorted((*changes, *self._refusals), key=lambda each: -each.at)
         return AuditRead(self._server, tuple(islice(events, request.limit)))
 
 

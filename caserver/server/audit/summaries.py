@@ -5,11 +5,13 @@ Names are looked up when the change is made, because the state no longer has a d
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import NamedTuple, get_args
 
+from caserver.common.text.quoting import printable
+from caserver.server.acl.permissions import ACL_READ, MANAGEMENT, Permission
 from caserver.server.audit.changes import ROUTINE
-from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored import commands as c
 from caserver.server.state.stored.login import Host
@@ -62,22 +64,24 @@ require_rows(
     declared=(each.__name__ for each in get_args(c.Command)),
     rows=(each.__name__ for each in (*ROUTINE, *_WORDS)),
 )
-_STEPS_OF_REVOCATION = (c.ActivateRoot, c.DistrustRoot, c.DropLinks, c.PruneRoots, c.EndRevocation)
+_DESCRIPTION_MAX = 64  # characters
 
 
 class Summary(NamedTuple):
     """A change in words."""
 
     text: str  # continues the name of the caller
-    is_step: bool = False  # of a revocation: `revoke` sends these requests by itself
+    needs: Permission | None = None  # to see the object that the text names, besides ``operator:read``
 
 
 def summary(command: c.Command, before: CAState, after: CAState) -> Summary:
     """Return what a command has done."""
-    old = _name(command, before)
-    new = "" if isinstance(command, c.BeginRevocation) else _name(command, after)
-    text = _words(command, before).format(it=new or old, saved="changed" if old else "created")
-    return Summary(text, isinstance(command, _STEPS_OF_REVOCATION) and is_unfinished(before))
+    words = _words(command, before)
+    if name := _public_name(command):
+        return Summary(words.format(it=name))
+    old, new = _acl_name(command, before), _acl_name(command, after)
+    name = old if isinstance(command, c.BeginRevocation) else new or old
+    return Summary(words.format(it=name, saved="changed" if old else "created"), _permission(command) if name else None)
 
 
 def summary_of_peer(fields: Mapping[str, object]) -> Summary | None:
@@ -105,15 +109,41 @@ def _words(command: c.Command, before: CAState) -> str:
             return _WORDS[type(command)]
 
 
-def _name(command: c.Command, state: CAState) -> str:
-    """Return the name of the object of a command; empty if the state does not have that object."""
+def _permission(command: c.Command) -> Permission:
+    """Return the permission that lists the objects of this kind."""
     match command:
-        case c.BeginRevocation():
-            return _stolen(command.stolen, state)
+        case (
+            c.SetToken()
+            | c.DeleteToken()
+            | c.SetPolicy()
+            | c.DeletePolicy()
+            | c.BeginRevocation(stolen=Stolen(kind="token"))
+        ):
+            return MANAGEMENT
+        case _:
+            return ACL_READ
+
+
+def _public_name(command: c.Command) -> str:
+    """Return the name of the object of a command, if ``operator:read`` is enough to see that object."""
+    match command:
+        case c.BeginRevocation() if command.stolen.kind in {"service", "all"}:
+            return str(command.stolen)
         case c.SetDenied() | c.SetServiceGrant() | c.RenewService():
             return command.service
         case c.AddPartner() | c.SetPartnerServices() | c.RemovePartner() | c.RefreshPartner():
             return command.trust_domain
+        case _:
+            return ""
+
+
+def _acl_name(command: c.Command, state: CAState) -> str:
+    """Return the name of any other object of a command; empty if the state does not have that object."""
+    match command:
+        case c.BeginRevocation(stolen=Stolen(kind="host") as stolen):
+            return _host(state.acl.host(stolen.id)) or f"host {stolen.name or stolen.id}"
+        case c.BeginRevocation(stolen=stolen):
+            return f"token {_token(state, stolen.id) or stolen.id}"
         case c.SetHost() | c.DeleteHost():
             return _host(state.acl.host(command.host.id if isinstance(command, c.SetHost) else command.host_id))
         case c.SetToken() | c.DeleteToken():
@@ -138,18 +168,10 @@ def _rule_name(command: c.Command, state: CAState) -> str:
             return ""
 
 
-def _stolen(stolen: Stolen, state: CAState) -> str:
-    if stolen.kind == "host":
-        return _host(state.acl.host(stolen.id)) or f"host {stolen.name or stolen.id}"
-    if stolen.kind == "token":
-        return f"token {_token(state, stolen.id) or stolen.id}"
-    return str(stolen)
-
-
 def _host(host: Host | None) -> str:
     if host is None:
         return ""
-    name = host.name or (f"“{host.description}”" if host.description else "")
+    name = host.name or _quoted(host.description)
     if host.expires_at is None:
         return f"host {name or host.id}"
     return f"a join string for {f'host {name}' if name else ', '.join(host.services) or 'a host'}"
@@ -158,4 +180,10 @@ def _host(host: Host | None) -> str:
 def _token(state: CAState, accessor_id: str) -> str:
     if (token := state.acl.tokens.get(accessor_id)) is None:
         return ""
-    return f"“{token.description}”" if token.description else accessor_id
+    return _quoted(token.description) or accessor_id
+
+
+def _quoted(description: str) -> str:
+    """Quote a user's text, so that it cannot pass for more words of the summary. An empty text stays empty."""
+    short = description[:_DESCRIPTION_MAX] + "..." * (len(description) > _DESCRIPTION_MAX)
+    return short and printable(json.dumps(short, ensure_ascii=False))

@@ -157,7 +157,12 @@ def assemble(
         clock=clock,
         datacenter=config.datacenter,
     )
-    recent = RecentEvents(clock, server=config.node_name, level=lambda: log.state.level)
+    recent = RecentEvents(
+        clock,
+        server=config.node_name,
+        level=lambda: log.state.level,
+        may=lambda caller, needs: gate.refusal(caller, needs) is None,
+    )
     audit = Audit(trail, recent=recent, accessor=gate.accessor, comparer=SecretComparer(keyring))
     audited_log = audit.of_log(log)
     writes = ACLWrites(audited_log, gate=gate, clock=clock)

@@ -172,8 +172,7 @@ class RecentEvent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     address: str
     action: str
     needs: str  # the permission that the caller lacks; empty for a change
-    summary: str | msgspec.UnsetType = msgspec.UNSET  # of a change; from level 4 on, as is the next
-    is_step: bool | msgspec.UnsetType = msgspec.UNSET  # of a revocation
+    summary: str | msgspec.UnsetType = msgspec.UNSET  # of a change; from level 4 on
 
 
 class AuditRead(Answer, frozen=True):

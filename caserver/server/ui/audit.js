@@ -7,7 +7,8 @@ import { date, plural, stamp } from './words.js';
 const SHOWN = 8; // changes
 const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/;
 
-// Below cluster level 4, an entry has no summary, only the name of a stored command. These are the words of the manual for it.
+// Below cluster level 4, or without the permission for its names, an entry has no summary, only the name of a stored command.
+// These are the words of the manual for that name.
 const WORDS = new Map(Object.entries({
   Aclbootstrap: 'Bootstrap ACLs',
   'Bootstrap acl': 'Bootstrap ACLs',
@@ -30,7 +31,7 @@ const FIELDS = /^(Acl\w+|Set aclmode|Set jwtsettings|(?:Add|Set|Delete) (?:partn
 
 const inWords = (action) => action.replace(FIELDS, '$1').replace(/^[^:,]+/, (name) => WORDS.get(name) ?? name);
 
-const isAutomatic = ({ Automatic, Token, Source }) => Automatic ?? !(Token || Source);
+const isAutomatic = ({ Token, Source }) => !(Token || Source); // also the steps of a revocation
 
 export function drawAudit() {
   const { Server: server, Entries: entries } = seen.audit.data;

@@ -382,8 +382,7 @@ class AuditEntry(Document, frozen=True):
     permission: Annotated[str, Meta(description="What a refused caller lacks.")]
     action: str
     allowed: bool
-    summary: Annotated[str, Meta(description="What the caller did, with names; may be empty.")]
-    automatic: Annotated[bool, Meta(description="Made by the server itself, or a step of a revocation.")]
+    summary: Annotated[str, Meta(description="What the caller did. Empty if it names something that you may not list.")]
 
     @classmethod
     def of(cls, event: RecentEvent, acl: ACLState) -> AuditEntry:
@@ -397,7 +396,6 @@ class AuditEntry(Document, frozen=True):
             action=event.action,
             allowed=not event.needs,
             summary=event.summary or "",
-            automatic=not event.needs and bool(event.is_step or not (event.accessor or event.address)),
         )
 
 

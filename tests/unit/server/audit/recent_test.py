@@ -69,10 +69,7 @@ async def test_a_summary_is_sent_only_when_all_servers_can_read_it() -> None:
     level = 3
     events = RecentEvents(ManualClock(), server="ca1", level=lambda: level)
     events.add_change(WHO, {"operation": "DeleteHost"}, Summary("deleted host web-1"))
-    level = 4
-    events.add_change(WHO, {"operation": "DeleteHost"}, Summary("deleted host web-2"))
+    assert [each.summary for each in await latest(events)] == [UNSET]
 
-    assert [(each.action, each.summary, each.is_step) for each in await latest(events)] == [
-        ("Delete host", "deleted host web-2", False),
-        ("Delete host", UNSET, UNSET),
-    ]
+    level = 4
+    assert [each.summary for each in await latest(events)] == ["deleted host web-1"]

@@ -27,13 +27,9 @@ def test_every_recorded_change_has_a_whole_summary() -> None:
 
     nameless = [each.text for each in found if each.text.endswith(" ")]
     assert all(each.endswith(" service ") for each in nameless)  # the recording has services with an empty name
-    revoked = {each.text.split()[1] for each, kind in found.items() if kind is BeginRevocation and not each.is_step}
+    revoked = {each.text.split()[1] for each, kind in found.items() if kind is BeginRevocation}
     assert revoked >= {"host", "token", "service", "all"}
-    assert {
-        Summary("created the first root"),
-        Summary("rotated the root"),
-        Summary("rotated the root", is_step=True),
-    } <= found.keys()
+    assert {Summary("created the first root"), Summary("rotated the root")} <= found.keys()
 
 
 def test_a_change_of_the_servers_has_a_summary_only_if_it_was_made() -> None:
