@@ -20,7 +20,7 @@ ANSWER = "web answers 200"
 def blocks(text: str) -> list[list[str]]:
     """Return the commands of each console block. A command goes on in indented lines; other lines are output."""
     found = re.findall(r"^ *```console\n(.+?)^ *```", text, re.MULTILINE | re.DOTALL)
-    return [re.findall(r"^\$ (.+(?:\n .+)*)", textwrap.dedent(block), re.MULTILINE) for block in found]
+    return [re.findall(r"^(?:\$|admin#) (.+(?:\n .+)*)", textwrap.dedent(block), re.MULTILINE) for block in found]
 
 
 def commands(link: str, block: int | None = None) -> list[str]:
