@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container
+from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import NamedTuple
 
 from caserver.common.text.quoting import first_few
 
@@ -34,16 +34,13 @@ _LINE = 64
 _SPELLINGS = (("\\r", "\n"), ("\\n", "\n"), ("\r", "\n"), ("\xa0", " "))  # left by JSON, variables and web pages
 
 
-class Block(NamedTuple):
-    """One PEM block."""
+@dataclass(frozen=True, slots=True)
+class Block:
+    """One PEM block. The body may be a key, so it is not shown. It is no tuple, because the log shows the items of tuples."""
 
     label: str
-    body: str  # base64, after the headers of an encrypted key
+    body: str = field(repr=False)  # base64, after the headers of an encrypted key
     is_whole: bool = True  # with its END line
-
-    def __repr__(self) -> str:
-        """Hide the body, which may be a key."""
-        return f"Block({self.label!r})"
 
     @property
     def pem(self) -> str:

@@ -10,6 +10,7 @@ import pytest
 import structlog
 
 from caserver.common.telemetry import logs
+from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from tests.testkit.doubles.fakes import ManualClock
 
@@ -209,3 +210,11 @@ def test_logging_goes_on_after_the_disk_was_full():
     structlog.get_logger().info("written")
 
     assert "written" in disk.getvalue()
+
+
+def test_a_block_of_a_key_is_logged_without_its_body() -> None:
+    stream = configured()
+
+    structlog.get_logger("agent").info("read", blocks=pem.blocks(KEY))
+
+    assert "hunter2" not in stream.getvalue()
