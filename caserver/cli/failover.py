@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from caserver.cli.causes import for_people
 from caserver.cli.output import complain
+from caserver.cli.waiting import monotonic
 from caserver.client.client import (
     Answer,
     Client,
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 NO_LEADER = "No cluster leader"
 _UNKNOWN = "outcome unknown"
 _KEYS_LEVEL = 3  # from this cluster level on, every server knows the key of a write in _REPEATABLE
+# Seconds; less than any pause of a command. If a machine is gone, a new connection fails after 5 s, but a kept one after 60 s.
+_IDLE_MAX = 0.15
 # Method and beginning of the path. Other writes answer with a new secret, or do not go through the log.
 _REPEATABLE = (
     ("PUT", "/v1/connect/ca/"),
@@ -69,7 +72,7 @@ class OneServer(Client):
 def _kept() -> Kept:
     from caserver.client.connection import Kept  # noqa: PLC0415 - loads slowly, and `server` never calls the API
 
-    return Kept()
+    return Kept(idle_max=_IDLE_MAX, clock=monotonic)
 
 
 class Failover(Client):

@@ -22,7 +22,7 @@ from caserver.cli.operator import following, hosts_text, older_roots_text, save_
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
 from caserver.cli.style import is_released
-from caserver.cli.waiting import pause
+from caserver.cli.waiting import monotonic, pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.common.files import replacing
 from caserver.common.text.fields import go_duration
@@ -77,12 +77,6 @@ def _seconds(parsed: Parsed, default: float) -> float:
         raise UsageError(f'invalid value "{given}" for -timeout: use a duration, such as 90s or 10m') from exc
 
 
-def _now() -> float:
-    from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads asyncio
-
-    return SystemClock().monotonic()
-
-
 # On one server
 
 
@@ -123,19 +117,19 @@ def _check_round(parsed: Parsed, lines: Sequence[str], secret: str, path: Path) 
 
 def _reload(is_done: Callable[[], bool], timeout: float) -> str:
     """Reload the server until that has its effect; return why there is none."""
-    deadline, again_at = _now() + timeout, 0.0
+    deadline, again_at = monotonic() + timeout, 0.0
     while True:
-        if _now() >= again_at:
+        if monotonic() >= again_at:
             try:
                 code, output = execute(["systemctl", "reload", "caserver"])
             except OSError as exc:
                 code, output = 1, str(exc)
             if code:
                 return f"`systemctl reload caserver` failed: {output}"
-            again_at = _now() + _RELOAD_AGAIN
+            again_at = monotonic() + _RELOAD_AGAIN
         if is_done():
             return ""
-        if _now() > deadline:
+        if monotonic() > deadline:
             return (
                 "`journalctl -u caserver` has the reason. After an upgrade, first run "
                 f"`caserver install {places.SETTINGS}` and restart the server"
@@ -276,7 +270,7 @@ class _Change:
     def _poll(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
         from caserver.client.servers import is_outage  # noqa: PLC0415 - loads the certificate library
 
-        began, is_told = _now(), False
+        began, is_told = monotonic(), False
         while True:
             keyring, problem = {}, ""
             try:
@@ -287,7 +281,7 @@ class _Change:
                 if not (isinstance(cause, ConnectionFailed | UnexpectedResponse) and is_outage(cause)):
                     raise
                 problem = str(exc)
-            waited = _now() - began
+            waited = monotonic() - began
             if waited > self._timeout:
                 raise CommandFailed(f"Gave up waiting for {event}.\n{problem or _obstacle(keyring)}\n{_AGAIN}")
             if waited > _SLOW_POLL and not is_released():

@@ -14,6 +14,11 @@ def local_time() -> datetime:
     return datetime.now(UTC)
 
 
+def monotonic() -> float:
+    """Return seconds by a clock that never jumps, to measure a wait."""
+    return time.monotonic()
+
+
 def pause(seconds: float) -> None:
     """Block the command for so long."""
     time.sleep(seconds)

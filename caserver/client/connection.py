@@ -140,20 +140,24 @@ class Connection(http.client.HTTPConnection):
 class Kept:
     """An idle connection, which saves the next call its TLS handshake. Threads can share it."""
 
-    def __init__(self) -> None:
-        self._idle: list[tuple[object, Connection]] = []
+    def __init__(self, *, idle_max: float = inf, clock: Callable[[], float] = lambda: 0.0) -> None:
+        """A connection that was idle for more than ``idle_max`` seconds by ``clock`` is not used again."""
+        self._idle_max, self._clock = idle_max, clock
+        self._idle: list[tuple[object, Connection, float]] = []
         self.calls_max: float = inf  # a connection with so many calls is not used again
 
     def keep(self, key: object, connection: Connection) -> None:
         """Keep a connection; ``key`` has everything that it was opened with."""
-        self._idle.append((key, connection))
+        self._idle.append((key, connection, self._clock()))
 
     def take(self, key: object) -> Connection | None:
         """Return a connection that was kept with this key, and close those that come before it."""
         with contextlib.suppress(IndexError):
-            while (found := self._idle.pop())[0] != key or found[1].calls >= self.calls_max:
-                found[1].close()
-            return found[1]
+            while True:
+                kept_key, connection, since = self._idle.pop()
+                if kept_key == key and connection.calls < self.calls_max and self._clock() - since <= self._idle_max:
+                    return connection
+                connection.close()
         return None
 
     def close(self) -> None:

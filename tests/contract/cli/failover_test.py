@@ -2,11 +2,17 @@
 
 import asyncio
 import socket
+import threading
 from contextlib import asynccontextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from caserver.cli import main
+from caserver.cli.failover import OneServer
+from caserver.cli.waiting import pause
+from caserver.client import ClientSettings
+from caserver.client.connection import Kept
 from tests.contract.acl_world import MASTER, guarded, made_token
 from tests.testkit.doubles.scripted import scripted_server
 
@@ -136,3 +142,31 @@ def test_an_address_that_is_not_listed_may_be_of_another_cluster(lost):
         assert main(["connect", "ca", "rotate"], shell(listed.address) | {"CONSUL_HTTP_ADDR": lost}) == 1
 
     assert listed.asked == []
+
+
+def test_only_a_read_right_after_another_one_uses_its_connection():
+    """A write on a kept connection may be sent twice. After a pause, a machine that is gone would cost the long timeout."""
+    ports = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self):
+            ports.append(self.client_address[1])
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+        do_PUT = do_GET  # noqa: N815 - http.server looks for this name
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.005}).start()
+        settings = ClientSettings("{}:{}".format(*server.server_address))
+        patient, usual = OneServer(settings, Kept()), OneServer(settings)
+        for method in ("GET", "PUT", "GET"):
+            patient.call(method, "/")
+        usual.call("GET", "/")
+        pause(0.2)  # the shortest pause of a command
+        usual.call("GET", "/")
+        server.shutdown()
+
+    assert ports[0] == ports[2] != ports[1]
+    assert ports[3] != ports[4]
