@@ -16,7 +16,7 @@ from caserver.cli.ca.checkup import status_of
 from caserver.cli.ca.notices import health_document
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import server_now
-from caserver.cli.waiting import STARTING, pause
+from caserver.cli.waiting import STARTING, monotonic, pause
 
 _POLL = 0.25  # seconds
 _NEW_ROOT = timedelta(minutes=5, seconds=30)  # since its NotBefore, which is five minutes before it was generated
@@ -33,9 +33,12 @@ _ELECTION = _Stage("the new cluster to elect its first leader", 30)
 _TOKEN = _Stage("the new cluster to accept its token", 3)
 
 
-def wait_for_first_election(api: API, pause: Callable[[float], None] = pause) -> None:
+def wait_for_first_election(
+    api: API, pause: Callable[[float], None] = pause, clock: Callable[[], float] = monotonic
+) -> None:
     """Return when the cluster is not starting, or when the time is over; CommandFailed if no server answers."""
     waited: dict[_Stage, float] = {}
+    looked_at = clock()
     with progress.shown_on(sys.stderr):
         while True:
             failure = None
@@ -44,11 +47,14 @@ def wait_for_first_election(api: API, pause: Callable[[float], None] = pause) ->
                     stage = _stage(api, is_new=_ELECTION in waited)
                 except CommandFailed as exc:
                     stage, failure = _LISTENER if "connection refused" in str(exc.__cause__) else None, exc
-            if stage is None or waited.setdefault(stage, 0) >= stage.seconds:
+            if stage is None:
+                break
+            before, looked_at = looked_at, clock()  # a look takes long if another listed server is silent
+            waited[stage] = waited.get(stage, 0) + looked_at - before
+            if waited[stage] >= stage.seconds:
                 break
             progress.update(f"Waiting up to {stage.seconds} s for {stage.event}.")
             pause(_POLL)
-            waited[stage] += _POLL
     sys.stderr.write(warnings.getvalue())
     if failure:
         raise failure

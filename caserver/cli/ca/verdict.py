@@ -9,7 +9,6 @@ import re
 import sys
 import textwrap
 from collections.abc import Iterator
-from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 
@@ -17,6 +16,7 @@ from caserver.cli.api import API
 from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label, status_of
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import CommandFailed
+from caserver.cli.lists import relative
 from caserver.cli.output import counted, left, with_short_remedies
 from caserver.cli.progress import size_of
 from caserver.cli.style import respelled
@@ -196,8 +196,7 @@ class Verdict:
             return "no automatic backups"
         if not backups["LastAt"]:
             return f"automatic; {self._status['Node']} has not written one yet"
-        age = left(self._seen.now.isoformat(), datetime.fromisoformat(backups["LastAt"]))
-        return f"automatic; {self._status['Node']} wrote the last one {'0s' if age == 'expired' else age} ago"
+        return f"automatic; {self._status['Node']} wrote the last one {relative(backups['LastAt'], self._seen.now)}"
 
     def _rotation(self) -> str:
         rotation = self._status["Rotation"]
@@ -242,11 +241,11 @@ class Verdict:
 
 
 def _remedy(check: Check) -> str:
-    """Return a remedy. If it refers to the command in the result, name that command."""
+    """Return a remedy. If it refers to the command in the result, and that command is the whole repair, name it."""
     _, has_command, command = check.result.rpartition("run: ")
-    return (
-        re.sub(r"the command( in the reason)?", lambda _: f"`{command}`", check.remedy) if has_command else check.remedy
-    )
+    if not has_command or ";" in command or "FILE" in command:
+        return check.remedy
+    return re.sub(r"the command( in the reason|(?= with -dry-run))", lambda _: f"`{command}`", check.remedy)
 
 
 def _item(title: str, text: str, indent: int, width: int, most: int) -> list[str]:

@@ -1,5 +1,6 @@
 """``status``, ``doctor``, ``services``, ``rotate`` and ``revoke`` under their short names, against a scripted server."""
 
+import itertools
 import json
 import subprocess
 import sys
@@ -194,6 +195,19 @@ def test_the_next_step_names_the_command_of_the_reason(server):
     assert server.run("status")[1].endswith("Next: solve the first problem: see: caserver services\n")
 
 
+@pytest.mark.parametrize(
+    "repair",
+    [
+        "run: caserver connect ca undo; then repeat the change",
+        "write a configuration; then run: caserver connect ca set-config -config-file=FILE",
+    ],
+)
+def test_the_next_step_does_not_reduce_several_steps_to_one_command(server, repair):
+    server.answers[READY] = {"Degraded": [{"Code": "RotatedInFuture", "Reason": f"too early; {repair}"}]}
+
+    assert server.run("status")[1].endswith("then run the command in the reason\n")
+
+
 def test_watching_redraws_a_terminal_and_tells_a_pipe_each_change_once(server):
     status = server.answers[f"{CA}/status"]
     answers = [status, status, status | {"Services": 3}, (403, "Permission denied")]
@@ -246,7 +260,7 @@ def test_only_the_short_doctor_has_colour_and_a_verdict(server):
 
 def waited(address, pauses):
     with styled({}, uses_names=True, is_released=False):
-        wait_for_first_election(API(Parsed({"http-addr": address}), {}), pauses.append)
+        wait_for_first_election(API(Parsed({"http-addr": address}), {}), pauses.append, lambda: sum(pauses))
     return sum(pauses)
 
 
@@ -280,6 +294,16 @@ def test_doctor_waits_briefly_for_a_listener():
         waited(f"127.0.0.1:{free_ports(1)[0]}", pauses := [])
 
     assert sum(pauses) == 5
+
+
+def test_doctor_counts_the_time_of_slow_looks():
+    """A server that refuses connections may be listed beside others that cost a timeout at each look."""
+    api, pauses = API(Parsed({"http-addr": f"127.0.0.1:{free_ports(1)[0]}"}), {}), []
+
+    with pytest.raises(CommandFailed):
+        wait_for_first_election(api, pauses.append, itertools.count(step=10).__next__)
+
+    assert pauses == []
 
 
 def test_services_has_one_line_for_each_service(server):
