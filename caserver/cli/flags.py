@@ -135,6 +135,7 @@ class Subject:
     help: str  # continues "HOST is"
     flags: Sequence[str] = ()  # the flags that can replace the argument; the first one gets its value
     is_optional: bool = False
+    length_min: int = 1  # for the beginning of an ID: a word such as "db" must not select the ID db31...
     see: str = ""  # where to go after a slip such as `caserver cert list`; empty if the command ends with a verb
 
     def taken(self, parsed: Parsed, *, is_literal: bool) -> Parsed:
@@ -155,6 +156,8 @@ class Subject:
             )
         if not word:  # perhaps an empty variable of a script
             raise UsageError(f"{name} is empty: give {self.help}")
+        if len(word) < self.length_min:
+            raise UsageError(f'{name} is too short: "{word}"; give {self.help}')
         if rivals:
             raise UsageError(f"give either {name} or -{rivals[0]}")
         return replace(parsed, given={**parsed.given, self.flags[0]: word}, arguments=()) if self.flags else parsed

@@ -10,7 +10,7 @@ from pathlib import Path
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
-from caserver.cli.lists import DETAILED, Listing, by_name, short_ids
+from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, short_ids
 from caserver.cli.out_files import output_file
 from caserver.cli.output import complain
 from caserver.cli.token_files import is_superseded
@@ -265,7 +265,7 @@ _RULE_CONTENT = (
     Flag("selector", "Condition on the claims. The default is none.", kind=Kind.TEXT),
 )
 _METHOD = Subject("NAME", "the name of the auth method, as `caserver auth-methods` shows it", ("name",))
-_RULE = Subject("ID", "the ID of the binding rule, as `caserver binding-rules` shows it", ("id",))
+_RULE = Subject("ID", "the ID of the binding rule, as `caserver binding-rules` shows it", ("id",), length_min=SHORT_ID)
 _NO_MERGE = Flag("no-merge", "Clear all fields without a flag.", takes=Takes.NOTHING)
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, token_text
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed, Flag, Kind, Subject, Takes
-from caserver.cli.lists import DETAILED, Listing, by_name, relative, short_ids
+from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.management import ANONYMOUS, BUILTIN_POLICY, HOST_METHOD, is_management, managing_policies, rights_of
 from caserver.cli.output import counted
 
@@ -151,7 +151,7 @@ _TOKEN_LINKS = (
         kind=Kind.IDENTITY,
     ),
 )
-_TOKEN = Subject("ID", "the ID of the token, as `caserver tokens` shows it", ("id", "accessor-id"))
+_TOKEN = Subject("ID", "the ID of the token, as `caserver tokens` shows it", ("id", "accessor-id"), length_min=SHORT_ID)
 
 COMMANDS = (
     acl_command(

@@ -79,7 +79,7 @@ def test_a_message_is_translated_once(message: str, translated: str) -> None:
 def test_a_released_spelling_takes_no_argument_in_place_of_a_flag(capsys: pytest.CaptureFixture[str]) -> None:
     for released, name in RENAMED.items():
         if (subject := VERBS[name].subject) and subject.flags:
-            assert VERBS[name].parse(["web"]).text(subject.flags[0]) == "web"
+            assert VERBS[name].parse(["3b303f1c"]).text(subject.flags[0]) == "3b303f1c"
             assert subject.placeholder not in VERBS[released].synopsis
             try:
                 assert not VERBS[released].parse(["web"]).text(subject.flags[0])
@@ -103,6 +103,8 @@ def test_a_released_spelling_takes_no_argument_in_place_of_a_flag(capsys: pytest
         ("hosts delete ''", "HOST is empty"),
         ("hosts delete a b", "give only one HOST"),
         ("hosts delete a -id=b", "give either HOST or -id"),
+        ("tokens delete db", "ID is too short"),  # a description, which must not select the token db31...
+        ("binding-rules delete db", "ID is too short"),
         ("hosts -nope", "Unknown flag -nope\nUsage:"),
         ("hosts -http-addr", "The flag -http-addr needs a value"),
         ("hosts -stale=perhaps", "use true or false"),
