@@ -12,7 +12,7 @@ from caserver.cli.style import is_released, uses_names
 from caserver.client.client import DEFAULT_ADDRESS
 
 _ADMIN_SHELL = "run `. cluster/admin.env` in this shell; `caserver init` has written that file"
-_REQUEST = r'\b(?:Get|Put|Post|Patch|Delete) "(https?://[^/"]*)[^"]*": '
+_REQUEST = r'\b(?:Get|Put|Post|Patch|Delete) "(https?://[^/"]*+)[^"]*+": '
 _FAILURE = r"\A(?:Cannot [^\n:;]*: )?"  # says nothing new if the command could not even begin
 _VERBS = {
     **{
@@ -87,7 +87,7 @@ _RULES = (
     ),
     # The answer
     (r"Unexpected response code: (\d+) \(\)", r"the server has answered with status \1"),
-    (r"(?s)Unexpected response code: \d+ \((.*)\)", r"\1"),
+    (r"(?s)Unexpected response code: \d+ \((.*)\)(?=\n|\Z)", r"\1"),
     (r"(?m)\bNo cluster leader$", "the cluster has no leader"),
     (
         r'(?m)^(Cannot (?:\w+ (?:token|policy) ".*"|clone token|read current token)): ACL not found$',

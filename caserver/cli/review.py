@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import re
+import sys
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import redirect_stdout, suppress
@@ -19,9 +20,10 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.management import read_access
-from caserver.cli.output import complain, format_flag, server_now, show
+from caserver.cli.output import complain, format_flag, server_now
+from caserver.cli.results import show_data
 from caserver.cli.review_rows import LOGINS, MANAGEMENT, Row
-from caserver.cli.style import is_released
+from caserver.cli.style import is_released, respelled
 from caserver.cli.verbs import VERBS
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
@@ -209,7 +211,7 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
         "Unread": unread,
         "Problems": problems,
     }
-    show(parsed, report, lambda found: "\n".join(_lines(found)))
+    show_data(parsed, report, lambda found: "\n".join(_lines(found)))
     for each in errors:
         complain(each)
     return int(bool(errors))
@@ -221,8 +223,9 @@ def _lines(report: Any) -> Iterator[str]:
         yield "The command beside a heading removes or corrects its entries."
         yield ""
     for line in (*_section_lines(report), *_closing_lines(report)):
-        # The indentation keeps a text of the thief from looking like a row or a heading.
-        yield from textwrap.wrap(line, _WIDTH, subsequent_indent=" " * 14, break_on_hyphens=False)
+        # The indentation keeps a text of the thief from looking like a row or a heading. A row keeps its words.
+        text = line if line.startswith(" ") else respelled(line, sys.stdout)
+        yield from textwrap.wrap(text, _WIDTH, subsequent_indent=" " * 14, break_on_hyphens=False)
 
 
 def _section_lines(report: Any) -> Iterator[str]:

@@ -15,6 +15,9 @@ from typing import NamedTuple, TextIO
 
 from caserver.commands import with_short_names
 
+# Not as a part of a path: files with secrets are often named after their variable.
+_VARIABLE = r"(?<![\w/.-])CONSUL_((?:HTTP|CLIENT|TLS)_[A-Z_]+|CACERT|CAPATH)(?![\w/-]|\.\w)"
+
 
 class _Style(NamedTuple):
     uses_names: bool  # the user has typed the name of the command
@@ -64,4 +67,4 @@ def respelled(message: str, stream: TextIO) -> str:
         own = f"CASERVER_{found[1]}"
         return found[0] if style.environ.get(found[0]) and not style.environ.get(own) else own
 
-    return re.sub(r"\bCONSUL_((?:HTTP|CLIENT|TLS)_[A-Z_]+|CACERT|CAPATH)\b", variable, with_short_names(message))
+    return re.sub(_VARIABLE, variable, with_short_names(message))

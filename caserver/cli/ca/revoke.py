@@ -14,6 +14,7 @@ from caserver.cli.ca.holders import SETTLE, Report, Wait, counts, listed, persis
 from caserver.cli.ca.notices import unreachable_partners
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.lists import SHORT_ID
 from caserver.cli.output import as_json, complain, counted, emit, escaped, format_flag, say, with_short_remedies
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
@@ -23,6 +24,7 @@ from caserver.former import keep_names
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
+_LISTS = {"host": ("host", "ID"), "accessor-id": ("token", "AccessorID")}  # flag -> kind, and the member with its ID
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
 _GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
@@ -61,6 +63,7 @@ Send = Callable[[Mapping[str, str]], Report]
 
 def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
     query, settle, api = _query(parsed), _settle(parsed), API(parsed, environ)
+    query = {name: _whole_id(api, name, value) for name, value in query.items()}
     is_json = parsed.text("format") == "json"
 
     def send(query: Mapping[str, str]) -> Report:
@@ -109,6 +112,23 @@ def _query(parsed: Parsed) -> dict[str, str]:
         {} if name == "continue" else {name: value} | ({"leave-root": "true"} if parsed.switch("leave-root") else {})
     )
     return query | ({"delivered": ",".join(parsed.texts("delivered"))} if "delivered" in parsed.given else {})
+
+
+def _whole_id(api: API, flag: str, given: str) -> str:
+    """Complete an ID as `caserver hosts` and `caserver tokens` show it. The servers take only a name or a whole ID."""
+    if is_released() or flag not in _LISTS or not re.fullmatch(f"[0-9a-f]{{{SHORT_ID}}}", given):
+        return given
+    kind, member = _LISTS[flag]
+    known = api.get(f"Error reading the {kind}s", f"/v1/acl/{kind}s")
+    if any(each.get("Name", "").lower() == given for each in known):
+        return given
+    found: list[str] = [each[member] for each in known if each[member].startswith(given)]
+    if len(found) == 1:
+        return found[0]
+    raise CommandFailed(
+        f'"{given}" is the beginning of {counted(len(found), f"{kind} ID")}; `caserver {kind}s` shows the IDs. Nothing has changed.\n'
+        f"If an unfinished revocation has deleted the {kind}, run: {_CONTINUE}"
+    )
 
 
 def _settle(parsed: Parsed) -> float | None:

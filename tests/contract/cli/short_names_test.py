@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import os
 import pty
@@ -18,7 +19,7 @@ from structlog.testing import capture_logs
 
 from caserver.cli import main
 from caserver.cli.causes import for_people
-from caserver.cli.style import styled
+from caserver.cli.style import respelled, styled
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.commands import with_short_names
 from tests.contract.acl_world import MASTER, UNKNOWN, guarded, made_token, put
@@ -233,3 +234,47 @@ def test_init_shows_short_names_only_on_a_terminal(tmp_path: Path, capsys: Captu
     assert "caserver connect ca doctor" in piped
     assert "caserver doctor" in shown
     assert with_short_names(shown) == shown
+
+
+async def test_revoke_takes_the_ids_that_the_lists_show(capsys: Capture) -> None:
+    async with guarded() as world:
+        token = (await made_token(world, 'operator = "read"'))["AccessorID"]
+        invited = json.loads((await run(world, capsys, "invite -service=web -format=json"))[0])["ID"]
+
+        assert token in (await run(world, capsys, f"revoke -dry-run -accessor-id={token[:8]}"))[0]
+        assert f"hosts delete -id={invited}" in (await run(world, capsys, f"revoke -host={invited[:8]}", code=1))[1]
+        for refused in (f"revoke -accessor-id={token[:7]}", f"connect ca revoke -accessor-id={token[:8]}"):
+            assert "no token has this accessor ID" in (await run(world, capsys, refused, code=1))[1]
+        assert "revoke -continue" in (await run(world, capsys, "revoke -accessor-id=0123abcd", code=1))[1]
+
+
+def test_revoke_prefers_the_name_of_a_host_to_the_id_of_another_one(capsys: Capture) -> None:
+    hosts = [host("1", "DB310000"), host("db31", "web")]
+
+    _, requests = answered(capsys, "revoke -host=db310000 -dry-run -format=json", hosts, {"Warnings": []})
+
+    assert "host=db310000&" in requests[1]
+
+
+async def test_review_translates_its_headings_but_not_the_text_of_users(capsys: Capture) -> None:
+    async with guarded() as world:
+        await made_token(world, 'operator = "read"', Description="CONSUL_CACERT, acl host list")
+        out, _ = await run(world, capsys, "review")
+
+    assert '"CONSUL_CACERT, acl host list"' in " ".join(out.split())
+    assert "(caserver tokens delete -id=ID)" in out
+
+
+@pytest.mark.parametrize("name", ["secrets/CONSUL_CACERT", "CONSUL_CACERT.pem", "CONSUL_CACERT/ca", "my-CONSUL_CACERT"])
+def test_a_file_that_is_named_like_a_variable_keeps_its_name(name: str) -> None:
+    with styled({}, uses_names=True, is_released=False):
+        text = respelled(f"cannot read {name}; set CONSUL_CACERT.", io.StringIO())
+
+    assert text == f"cannot read {name}; set CASERVER_CACERT."
+
+
+def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
+    with styled({}, uses_names=True, is_released=False):
+        text = for_people("Unexpected response code: 400 (a (b)\nc)\nAsk the leader (ca1) again")
+
+    assert text == "a (b)\nc\nAsk the leader (ca1) again"
