@@ -87,7 +87,7 @@ def test_ids_with_the_same_beginning_are_shown_whole(capsys: Capture) -> None:
     assert all(each["ID"] in answered(capsys, "hosts", hosts)[0] for each in hosts)
 
 
-@pytest.mark.parametrize(("given", "is_deleted"), [("db", False), ("db310000", True), ("WEB", True)])
+@pytest.mark.parametrize(("given", "is_deleted"), [("db", False), ("db310000", True), ("WEB", True), ("we", False)])
 def test_the_name_of_a_missing_host_is_not_taken_for_an_id(given: str, is_deleted: bool, capsys: Capture) -> None:
     hosts = [host("db31", "web")]
 
@@ -278,3 +278,16 @@ def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
         text = for_people("Unexpected response code: 400 (a (b)\nc)\nAsk the leader (ca1) again")
 
     assert text == "a (b)\nc\nAsk the leader (ca1) again"
+
+
+@pytest.mark.parametrize(("also_set", "named"), [({}, "CONSUL"), ({"CASERVER_HTTP_TOKEN": "b"}, "CASERVER")])
+def test_a_message_names_the_variable_whose_value_is_used(also_set: dict[str, str], named: str) -> None:
+    with styled({"CONSUL_HTTP_TOKEN": "a", **also_set}, uses_names=True, is_released=False):
+        assert respelled("unset CONSUL_HTTP_TOKEN", io.StringIO()) == f"unset {named}_HTTP_TOKEN"
+
+
+async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) -> None:
+    async with guarded() as world:
+        out, err = await run(world, capsys, "backup /dev/null")
+
+    assert (out, err.startswith("Saved and verified")) == ("", True)

@@ -7,6 +7,7 @@ import sys
 import threading
 from contextlib import redirect_stdout
 from datetime import UTC, datetime, timedelta
+from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
@@ -105,6 +106,9 @@ def server(capsys):
 
         do_PUT = do_GET  # noqa: N815 - http.server looks for this name
 
+        def date_time_string(self):
+            return answers.get("Date") or super().date_time_string()
+
         def log_message(self, *_):
             pass
 
@@ -169,6 +173,20 @@ def test_status_checks_the_chains_of_a_root_that_caserver_has_not_generated(serv
 
     assert (code, server.run("doctor")[0]) == (1, 1)
     assert "FAIL  chains: " in text
+
+
+def test_status_checks_the_chains_after_a_rotation(server):
+    (active,) = roots = server.answers[f"{CA}/roots"]["Roots"]
+    roots.append(active | {"ID": OLD, "Active": False})
+    active["SigningKeyID"] = "00"
+
+    assert "FAIL  chains: " in server.run("status")[1]
+
+
+def test_status_checks_the_clock_of_this_machine(server):
+    server.answers["Date"] = format_datetime(datetime.now(UTC) + timedelta(hours=1), usegmt=True)
+
+    assert "FAIL  clock: " in server.run("status")[1]
 
 
 def test_status_fits_on_one_screen_with_many_problems_and_roots(server):
@@ -321,6 +339,22 @@ def test_services_has_one_line_for_each_service(server):
     ]
 
 
+@pytest.mark.parametrize("members", [{}, {"Failing": 0, "HoldersUnknown": True}])
+def test_a_service_is_not_ok_if_its_holders_are_unknown(server, members):
+    leaf = {"Service": "web", "Leaves": 1, "RootID": NEW, "ExpiresAt": after(days=1), **members}
+    server.answers[f"{CA}/leaves"] = {"Matched": 1, "Total": 1, "Truncated": False, "Leaves": [leaf]}
+
+    assert server.run("services")[1].splitlines()[1].endswith("  unknown")
+
+
+def test_distrust_says_that_the_stolen_root_must_be_withdrawn(server):
+    rotation = {"FromRootID": OLD, "ToRootID": NEW, "Leaves": 0, "ReissueSeconds": 30, "OldRootRemovedAt": None}
+    plan = {"Rotation": rotation, "Effects": [], "Changes": [], "Reason": "theft"}
+    server.answers[f"{CA}/distrust"] = plan | {"Warnings": [f"run: caserver connect ca withdraw {OLD}"]}
+
+    assert f"Warning: run: caserver roots withdraw {OLD}\n" in server.run("roots", "distrust")[1]
+
+
 def test_rotate_prints_its_warnings_once_after_the_result(server):
     rotation = {"FromRootID": OLD, "ToRootID": NEW, "Leaves": 2, "ReissueSeconds": 30, "OldRootRemovedAt": "2027-01-10"}
     server.answers[f"{CA}/rotate"] = {"Rotation": rotation, "Effects": [], "Warnings": ["tell your partner"]}
@@ -359,6 +393,14 @@ def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure
     assert (code, before) == (0, "Distrusted the root aa:aa:aa:aa, and erased its key.\nWarning: act now\n\n")
     assert result.startswith(" Services refuse the stolen leaves.\n") == is_sure
     assert (result.count(OPEN), result.count("Mosquitto"), result.count("act now")) == (1, restarts, 0)
+
+
+def test_an_unfinished_revocation_exits_with_1(server):
+    behind = {"HoldersBehind": 1, "Behind": [FAILING], "Undelivered": ["eu.example.org"]}
+    server.answers[f"{CA}/revoke"] = DONE | behind | {"RootIDs": [OLD]}
+    code, text = server.run("revoke", "-continue")
+
+    assert (code, "Not finished: services still accept the stolen leaves." in text) == (1, True)
 
 
 def test_a_revocation_that_fails_still_prints_its_warnings(server, capsys):

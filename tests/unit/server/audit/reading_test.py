@@ -84,3 +84,9 @@ def test_another_kind_of_file_is_named_and_the_others_are_checked(trail, verify,
         code, said = verify(*paths)
         assert (code, expected in said, "altered" in said) == (1, True, False), said
         assert ("lines 1 to 5" in said) == (trail in paths)
+
+
+def test_json_calls_only_an_unaltered_trail_intact(trail, verify):
+    assert '"Intact": true' in verify("-format=json", trail)[1]
+    trail.write_bytes(trail.read_bytes().replace(b"web", b"wet"))
+    assert '"Intact": false' in verify("-format=json", trail)[1]
