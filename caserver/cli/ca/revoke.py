@@ -123,12 +123,14 @@ def _whole_id(api: API, flag: str, given: str) -> str:
     if any(each.get("Name", "").lower() == given for each in known):
         return given
     found: list[str] = [each[member] for each in known if each[member].startswith(given)]
-    if len(found) == 1:
-        return found[0]
-    raise CommandFailed(
-        f'"{given}" is the beginning of {counted(len(found), f"{kind} ID")}; `caserver {kind}s` shows the IDs. Nothing has changed.\n'
-        f"If an unfinished revocation has deleted the {kind}, run: {_CONTINUE}"
-    )
+    if not found:
+        raise CommandFailed(
+            f'No {kind} has an ID that begins with "{given}"; `caserver {kind}s` shows the IDs. Nothing has changed.\n'
+            f"If an unfinished revocation has deleted the {kind}, run: {_CONTINUE}"
+        )
+    if len(found) > 1:
+        raise CommandFailed(f'Several IDs begin with "{given}"; give one of them: {", ".join(found)}')
+    return found[0]
 
 
 def _settle(parsed: Parsed) -> float | None:
