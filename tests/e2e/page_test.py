@@ -184,21 +184,7 @@ def test_every_link_of_a_chain_is_called_cross_signed(tmp_path: Path, browser: B
             expect(page.locator("#roots .chain th")).to_have_text(["cross-signed certificate"] * 3)
 
 
-def test_unused_features_are_hidden_and_not_polled(cluster: Cluster, browser: Browser) -> None:
-    with opened(browser, cluster.nodes[0]) as page:
-        with page.expect_response("**/v1/operator/upgrade*"):
-            expect(page.get_by_role("region", name="Audit")).to_contain_text("automatic step")
-        asked: list[str] = []
-        page.on("request", lambda request: asked.append(request.url))
-        with page.expect_response("**/v1/operator/upgrade*"):
-            pass
-
-        assert not [each for each in asked if "partners" in each or "jwt-issuer" in each]
-        for name in ("Partners", "JWT-SVIDs"):
-            expect(page.get_by_role("region", name=name)).to_be_hidden()
-
-
-def test_without_the_permission_for_hosts_the_rest_is_shown(cluster: Cluster, browser: Browser) -> None:
+def test_a_token_without_the_permission_for_hosts_sees_the_features_in_use(cluster: Cluster, browser: Browser) -> None:
     node = cluster.nodes[0]
     node.put("/v1/acl/policy", {"Name": "look", "Rules": 'operator = "read"'}, token=MANAGEMENT).json()
     token = node.put("/v1/acl/token", {"Policies": [{"Name": "look"}]}, token=MANAGEMENT).json()["SecretID"]
@@ -207,6 +193,15 @@ def test_without_the_permission_for_hosts_the_rest_is_shown(cluster: Cluster, br
         expect(page.get_by_role("region", name="Audit")).to_contain_text("Set policy")
         expect(page.get_by_role("region", name="Audit")).not_to_contain_text("look")
         expect(page.get_by_role("heading", level=1)).to_have_text("The CA is healthy")
+
+        asked: list[str] = []
+        page.on("request", lambda request: asked.append(request.url))
+        for _ in range(2):  # a whole round of requests
+            with page.expect_request("**/v1/operator/upgrade*"):
+                pass
+        assert not [each for each in asked if re.search("partners|jwt-issuer|hosts", each)]
+        for name in ("Partners", "JWT-SVIDs"):
+            expect(page.get_by_role("region", name=name)).to_be_hidden()
 
 
 def test_commands_get_their_short_names_as_on_the_command_line(cluster: Cluster, browser: Browser) -> None:

@@ -39,7 +39,7 @@ pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package
 
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/ui/#link=\w{40}")
 UI = ROOT / "caserver" / "server" / "ui"
-OVER_SSH = {"SSH_CONNECTION": "10.0.0.9 50000 10.0.0.1 22", "USER": "root"}
+OVER_SSH = {"SSH_CONNECTION": "10.0.0.9 50000 10.0.0.1 22", "USER": "root", "BROWSER": "true"}
 
 expect.set_options(timeout=15_000)
 
@@ -165,7 +165,7 @@ def test_the_browser_gets_a_private_file_and_the_page_stops_with_the_command(sit
     program, noted = tmp_path / "browser", tmp_path / "noted"
     program.write_text(f'#!/bin/sh\n{{ echo "$@"; env; }} > {noted}.new && mv {noted}.new {noted}\n')
     program.chmod(0o700)
-    with closing(Running(tmp_path, {**site[1], "BROWSER": str(program)})) as ui:
+    with closing(Running(tmp_path, {**site[1], "CONSUL_HTTP_TOKEN": MANAGEMENT, "BROWSER": str(program)})) as ui:
         wait_for("the browser", lambda: noted.exists() or None)
         (file,) = tmp_path.glob("caserver-ui-*.html")
         assert noted.read_text().splitlines()[0] == file.as_uri()

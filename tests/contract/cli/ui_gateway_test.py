@@ -7,7 +7,9 @@ import re
 import threading
 from collections.abc import AsyncIterator
 from email.message import Message
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -28,7 +30,9 @@ class Rig:
         self.http, self.clock = http, ManualClock()
         self.calls, self.failure, self.may_answer = [], None, threading.Event()
         self.may_answer.set()
-        self.gateway = Gateway(self, self, self.clock, SystemEntropy(), lambda: None)
+        self.gateway = Gateway(
+            self, SimpleNamespace(call=partial(self.call, is_patient=True)), self.clock, SystemEntropy(), lambda: None
+        )
         self.secret = ""
 
     def call(self, method, path, **given):
@@ -70,6 +74,12 @@ async def test_a_blocking_query_is_passed_on_with_its_index(rig):
     assert (answer.status, answer.headers["X-Consul-Index"]) == (200, "7")
     query = {"stale": "", "index": "6", "wait": "30s"}
     assert rig.calls == [("GET", STATUS, {"query": query, "body": None, "idempotency_key": ""})]
+
+
+async def test_a_change_keeps_its_key_and_is_not_cut_short_like_a_read(rig):
+    assert (await rig.send("PUT", PLAN, headers={"Idempotency-Key": "k"}, data=b"{}")).ok
+
+    assert rig.calls == [("PUT", PLAN, {"query": {}, "body": b"{}", "idempotency_key": "k", "is_patient": True})]
 
 
 def test_only_loopback_has_the_port(rig):

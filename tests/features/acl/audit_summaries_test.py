@@ -57,3 +57,17 @@ async def test_a_rotation_by_hand_during_a_revocation_keeps_its_caller():
         by_hand = [each["Summary"] for each in await entries(world) if each["Token"]]
 
     assert by_hand == ["rotated the root", "revoked all roots"]
+
+
+async def test_commands_with_two_effects_say_which_effect_they_had():
+    async with guarded() as world:
+        for path in ("deny?service=web", "allow?service=web", "jwt-issuer"):
+            read(await put(world, f"/v1/connect/ca/{path}", {}))
+        read(await world.fetch("DELETE", "/v1/connect/ca/jwt-issuer", {"X-Consul-Token": MASTER}))
+
+        assert [each["Summary"] for each in await entries(world) if each["Token"]] == [
+            "turned JWT-SVIDs off",
+            "turned JWT-SVIDs on",
+            "allowed service web again",
+            "denied new leaves to service web",
+        ]

@@ -111,6 +111,25 @@ async def test_every_signal_shows_a_failing_reload_with_one_root_until_the_repai
     assert [words for words, token in commands.items() if PROBLEM in await run(words, token)] == []
 
 
+async def test_a_host_counts_as_confirmed_only_with_the_present_roots_and_no_problem(fleet):
+    async def fine():
+        hosts = read(await get(fleet.world, "/v1/acl/hosts/status"))["Hosts"]
+        return {each["Name"]: kind for each in hosts for kind in ("Confirmed", "Written") if each.get(kind)}
+
+    web = await fleet.agent("web-1")
+    await fleet.agent("web-2", confirms=False)
+    await fleet.agent("web-3")
+    await fleet.host("web-4")
+    await fleet.holders[2].report(Obstacle="CommandFailed")
+    assert await fine() == {"web-1": "Confirmed", "web-2": "Written"}
+
+    await rotate(fleet)
+    assert await fine() == {}
+    await web.follow()
+    await fleet.world.clock.advance(1)
+    assert await fine() == {"web-1": "Confirmed"}
+
+
 async def test_the_host_list_shows_no_other_holder(fleet, run):
     await fleet.agent("web-1")
     await fleet.reporting(await fleet.token(), obstacle="CommandFailed")
