@@ -1,5 +1,5 @@
 # A sidecar. The service "shop" connects to port 8446; the application reaches "web" at 127.0.0.1:9000.
-# Replace TRUST_DOMAIN by yours, which `caserver status` shows, and dc1 by your datacenter.
+# Replace TRUST_DOMAIN by yours, which `caserver roots` shows, and dc1 by your datacenter.
 # With partners, use the secret ALL in place of ROOTCA, and add their IDs. Keep exact: a suffix also fits their services.
 node: {id: orders, cluster: orders}  # Envoy requires both; any name will do
 static_resources:
