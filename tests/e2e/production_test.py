@@ -173,6 +173,11 @@ def federation(reader: Reader) -> None:
     code, printed = reader.attempt("shop", ours.replace(":8443", ":9443"))
     assert (code, "400" in printed) == (22, True), "the port of the partner must not trust our own roots"
 
+    eu.run("caserver cert -cert-out=ads.crt -key-out=ads.key ads")
+    (theirs,) = (step for step in reader.peers if ":9443" in step)
+    code, printed = reader.attempt("eu", f"{theirs.partition('--cert')[0]} --cert ads.crt --key ads.key")
+    assert (code, "403" in printed) == (22, True), "the port of the partner must admit only the listed services"
+
 
 def backup(reader: Reader) -> None:
     reader.follow(

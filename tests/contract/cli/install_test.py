@@ -394,6 +394,8 @@ def test_further_services_are_added_and_none_is_replaced(system, join_flag):
         ([*WEB, "-user=no-such-user"], "not a user of this machine"),
         ([*WEB, "-reload=nginx", "-exec=true"], "either -reload or -exec"),
         ([*WEB, "-reload=nginx -s reload"], "not the name of a unit"),
+        ([*WEB, "-reload=--all"], "not the name of a unit"),
+        ([*WEB, "-reload=n*"], "not the name of a unit"),
         ([*WEB, "-reload=ngnix"], 'no unit "ngnix"'),
     ],
 )
@@ -417,8 +419,12 @@ def test_a_host_joins_with_the_piped_output_of_invite(system, admin, monkeypatch
     with pytest.raises(CommandFailed, match="standard input has no join string"):
         install("")  # invite has failed
     assert main(["invite", "-service=web"], admin) == 0
+    string = capsys.readouterr().out
+    with pytest.raises(CommandFailed, match="was cut or changed") as cut:
+        install(string[:-4])
+    assert string.split("/")[-2] not in str(cut.value)  # the secret
 
-    install(capsys.readouterr().out)
+    install(string)
 
     assert "Joined.\n" in capsys.readouterr().out
     assert read(system.root / WORKLOAD).values["workload"]["web"] == {
