@@ -22,12 +22,12 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 
 from caserver.cli import overview
 from caserver.cli.api import described
-from caserver.cli.causes import for_people, is_for_people
+from caserver.cli.causes import for_people
 from caserver.cli.flags import Command, CommandFailed, UsageError
 from caserver.cli.output import complain, listed_faults, say
 from caserver.cli.overview import GROUPS as GROUPS
 from caserver.cli.spiffe_ids import with_names
-from caserver.cli.style import styled
+from caserver.cli.style import is_released, styled
 from caserver.cli.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.client import ClientError
 from caserver.errors import InvalidConfig
@@ -83,7 +83,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     try:
         parsed = command.parse(arguments)
     except UsageError as exc:
-        complain(f"{for_people(str(exc))}\n{usage}" + ("" if is_for_people() else f"\nFailed to parse args: {exc}"))
+        complain(f"{for_people(str(exc))}\n{usage}" + (f"\nFailed to parse args: {exc}" if is_released() else ""))
         return EXIT_FAILED
     if parsed.help_wanted:
         say(overview.command_help(command.words))

@@ -6,9 +6,8 @@
 from __future__ import annotations
 
 import re
-import sys
 
-from caserver.cli.style import is_released, uses_names
+from caserver.cli.style import is_released
 from caserver.client.client import DEFAULT_ADDRESS
 
 _ADMIN_SHELL = "run `. cluster/admin.env` in this shell; `caserver init` has written that file"
@@ -114,14 +113,9 @@ _RULES = (
 )
 
 
-def is_for_people() -> bool:
-    """Return whether errors may differ from those of the releases. A name such as `reload` needs a terminal for that."""
-    return not is_released() or (uses_names() and sys.stderr.isatty())
-
-
 def for_people(message: str) -> str:
     """Return an error in plain words, unless the command must keep the errors of the releases."""
-    if not is_for_people():
+    if is_released():
         return message
     message = re.sub(
         r"\AError (\w+)", lambda found: f"Cannot {_VERBS[found[1]]}" if found[1] in _VERBS else found[0], message

@@ -31,6 +31,7 @@ _TITLE, _LABEL = 12, 6  # columns before a fact, and before a problem or the nex
 _LONG = 4  # lines of the first problem, and of the next step
 _NAMED = 3
 _GENERATED = re.compile(r"CN=pri-\w+\.\w+\.ca\.\w+\.consul")  # subject of a root that caserver or Consul has made
+_COMMAND = re.compile(r"(?<=: )caserver [^;,]+|`caserver [^`]+`")
 _TO_KNOW = {
     TOO_OLD: "to check everything, upgrade the servers: caserver help upgrading",
     NO_ACL_READ: "to check everything, use a token that also has acl:read: -token-file=FILE",
@@ -249,7 +250,9 @@ def _remedy(check: Check) -> str:
 
 
 def _item(title: str, text: str, indent: int, width: int, most: int) -> list[str]:
-    """Return a text beside its title, in ``most`` lines at most."""
+    """Return a text beside its title, in ``most`` lines at most. A command stays in one line, so that it can be copied."""
     text = printable(respelled(text, sys.stdout).replace("\n", "; "))
-    lines = textwrap.wrap(text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False)
+    text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0") if len(found[0]) < width - indent else found[0], text)
+    wrapped = textwrap.wrap(text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False)
+    lines = [each.replace("\0", " ") for each in wrapped]
     return [padded("" if number else title, indent) + line for number, line in enumerate(lines)]

@@ -41,6 +41,7 @@ _LABEL_WIDTH = 7  # of "[ERROR]"
 _PRIVATE_KEY = re.compile(
     r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----.*?(?:-----END [A-Z0-9 ]*PRIVATE KEY-----|\Z)", re.DOTALL
 )
+_MESSAGES = {"event", "action", "detail", "error", "problem", "reason", "remedy", "warning"}  # other keys have data
 _SECRET_MIN = 8  # characters; a shorter one would redact ordinary words
 _PLAIN = re.compile(r"[^\s\"=]+")
 
@@ -76,6 +77,7 @@ def configure(
         _add_traceback,
         stamp,
         guard,
+        _respell,
         render,
     ]
     structlog.configure(
@@ -121,6 +123,14 @@ def _add_traceback(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
     return event
 
 
+def _respell(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
+    """Give remedies the short names of commands. The API has the same texts with the released spellings."""
+    for key in _MESSAGES & event.keys():
+        if isinstance(text := event[key], str) and "caserver " in text:
+            event[key] = with_short_names(text)
+    return event
+
+
 def _guarded(value: Any, hidden: tuple[str, ...]) -> Any:
     match value:
         case Secret():
@@ -140,8 +150,6 @@ def _guarded(value: Any, hidden: tuple[str, ...]) -> Any:
 def _guarded_text(text: str, hidden: tuple[str, ...]) -> str:
     for secret in hidden:
         text = text.replace(secret, REDACTED)
-    if "caserver " in text:  # a remedy; the API has the same text with the released spelling
-        text = with_short_names(text)
     return _PRIVATE_KEY.sub(REDACTED, text) if "PRIVATE KEY-----" in text else text
 
 

@@ -6,10 +6,9 @@ import asyncio
 import io
 import json
 import os
-import pty
 import shlex
 import socket
-from contextlib import redirect_stdout
+from contextlib import redirect_stderr, redirect_stdout
 from glob import glob
 from pathlib import Path
 from typing import Any
@@ -24,6 +23,7 @@ from caserver.client import Client, ClientError, ClientSettings
 from caserver.commands import with_short_names
 from tests.contract.acl_world import MASTER, UNKNOWN, guarded, made_token, put
 from tests.contract.world import World
+from tests.testkit.doubles.screen import screen
 from tests.testkit.doubles.scripted import scripted_server
 
 Capture = pytest.CaptureFixture[str]
@@ -222,18 +222,21 @@ def test_without_a_server_the_error_says_how_to_get_one(capsys: Capture) -> None
 def test_init_shows_short_names_only_on_a_terminal(tmp_path: Path, capsys: Capture) -> None:
     assert main(["init", f"-out={tmp_path}/piped", "ca1=127.0.0.1"], {}) == 0
     piped = capsys.readouterr().out
-    reader, writer = pty.openpty()
-    with os.fdopen(reader, "rb", buffering=0) as screen, os.fdopen(writer, "w") as terminal:
-        with redirect_stdout(terminal):
-            assert main(["init", f"-out={tmp_path}/shown", "ca1=127.0.0.1"], {}) == 0
-        print("END", file=terminal, flush=True)
-        shown = ""
-        while "END" not in shown:
-            shown += screen.read(4096).decode()
+    with screen() as terminal, redirect_stdout(terminal.stream):
+        assert main(["init", f"-out={tmp_path}/shown", "ca1=127.0.0.1"], {}) == 0
+    shown = terminal.seen
 
     assert "caserver connect ca doctor" in piped
     assert "caserver doctor" in shown
     assert with_short_names(shown) == shown
+
+
+def test_a_released_name_keeps_its_errors_on_a_terminal(capsys: Capture) -> None:
+    assert main(["reload", "-nope"], {}) == 1
+    with screen() as terminal, redirect_stderr(terminal.stream):
+        assert main(["reload", "-nope"], {}) == 1
+
+    assert terminal.seen == capsys.readouterr().err
 
 
 async def test_revoke_takes_the_ids_that_the_lists_show(capsys: Capture) -> None:
