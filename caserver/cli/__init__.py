@@ -72,7 +72,8 @@ def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
 
 
 def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[str, str]) -> int:
-    usage = f"{command.synopsis}\nOptions: caserver {command.words} -h"
+    example = f"\nExample: {command.example}" if command.example and not is_released() else ""
+    usage = f"{command.synopsis}{example}\nOptions: caserver {command.words} -h"
     if arguments and not arguments[0].startswith("-") and subcommands(command.words) and not command.arguments:
         word = arguments[0]
         complain(

@@ -17,7 +17,7 @@ Set up
     init        Write the files of a new cluster
     install     Install and start a server, or the workload agent of a host
     server      Run a server; `caserver server -dev` is for a first try
-    invite      Create the join string with which a new host joins
+    invite      Let a new host join, and get certificates for its services
     workload    Run the agent that renews the certificates of a host
 Look
     status      Is anything wrong, and what is next?
@@ -26,7 +26,7 @@ Look
     roots       List or export the root CA certificates
     services    List services; set their DNS names, deny or allow them
     hosts       List hosts; update or delete them
-    cluster     List servers; add or remove them
+    cluster     List the servers and their leader; add or remove servers
     partners    List other trust domains; add or remove them
     tokens      List the tokens of people and programs; create or delete them
 Act

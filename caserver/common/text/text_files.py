@@ -106,6 +106,8 @@ def _refuse(path: Path | str, exc: OSError) -> NoReturn:
 def read_bytes(file: Path | None, limit: int = MAX_BYTES) -> bytes:
     """Return the content of a file or, for None, of standard input; Unreadable. ``limit`` is a multiple of 1 MiB."""
     path = file or "standard input"
+    if file is None and sys.stdin is None:
+        raise Unreadable(path, "it is closed", "name a file, or pipe the content into the command")
     try:
         with nullcontext(sys.stdin.buffer) if file is None else file.open("rb") as source:
             raw = source.read(limit + 1)

@@ -231,6 +231,13 @@ def test_init_shows_short_names_only_on_a_terminal(tmp_path: Path, capsys: Captu
     assert with_short_names(shown) == shown
 
 
+def test_a_wrong_argument_gets_an_example(capsys: Capture) -> None:
+    assert main(["revoke", "app-3"], {}) == 1
+    assert "Example: caserver revoke -host=" in capsys.readouterr().err
+    assert main(["connect", "ca", "revoke", "app-3"], {}) == 1
+    assert "Example" not in capsys.readouterr().err
+
+
 def test_a_released_name_keeps_its_errors_on_a_terminal(capsys: Capture) -> None:
     assert main(["reload", "-nope"], {}) == 1
     with screen() as terminal, redirect_stderr(terminal.stream):

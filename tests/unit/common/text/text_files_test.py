@@ -11,7 +11,15 @@ from hypothesis import strategies as st
 
 from caserver.common.settings import document
 from caserver.common.text import pem
-from caserver.common.text.text_files import Unreadable, decode, read_authorities, read_certificates, read_key, read_text
+from caserver.common.text.text_files import (
+    Unreadable,
+    decode,
+    read_authorities,
+    read_bytes,
+    read_certificates,
+    read_key,
+    read_text,
+)
 from tests.testkit.builders import mesh, saved
 from tests.testkit.keys import key_pem
 
@@ -101,3 +109,10 @@ def test_any_bytes_give_text_or_a_value_error(parts: list[bytes]):
         return
 
     assert pem.certificates("".join(found)) == found
+
+
+def test_a_closed_standard_input_is_unreadable(monkeypatch):
+    monkeypatch.setattr("sys.stdin", None)  # as after `<&-`
+
+    with pytest.raises(Unreadable, match="it is closed"):
+        read_bytes(None)
