@@ -24,7 +24,7 @@ from caserver.cli import overview
 from caserver.cli.api import described
 from caserver.cli.causes import for_people
 from caserver.cli.flags import Command, CommandFailed, UsageError
-from caserver.cli.output import complain, listed_faults, say
+from caserver.cli.output import OutputFailed, complain, listed_faults, say, writing_output
 from caserver.cli.overview import GROUPS as GROUPS
 from caserver.cli.spiffe_ids import with_names
 from caserver.cli.style import is_released, styled
@@ -44,11 +44,14 @@ def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     words = list(sys.argv[1:] if arguments is None else arguments)
     try:
         code = _run(words, os.environ if environ is None else environ)
-        sys.stdout.flush()  # raises BrokenPipeError here, not when the interpreter exits
+        with writing_output():
+            sys.stdout.flush()  # fails here, not when the interpreter exits
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
-    except BrokenPipeError:
-        # The reader of our output is gone (`| head`). Prevent a second error when the interpreter flushes.
+    except (BrokenPipeError, OutputFailed) as exc:
+        if isinstance(exc, OutputFailed):  # otherwise the reader has seen enough, as with `| head`
+            complain(f"Cannot write the output: {exc.strerror}")
+        # Prevent a second error when the interpreter flushes.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_FAILED
     return code

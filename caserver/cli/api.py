@@ -11,6 +11,7 @@ from caserver.cli.causes import for_people
 from caserver.cli.failover import NO_LEADER, Failover, OneServer
 from caserver.cli.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, warn
+from caserver.cli.style import is_released
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.common.text.fields import Secret
@@ -144,7 +145,12 @@ def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSetting
 
 
 def token_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
-    """Return the file with the token, if one applies. As in Consul, a flag beats a variable, and then a file beats a token."""
+    """Return the file with the token, if one applies. As in Consul, a flag beats a variable, and then a file beats a token.
+
+    admin.env sets CONSUL_HTTP_TOKEN_FILE. A user who sets CASERVER_HTTP_TOKEN in that shell must not act as the manager.
+    """
+    if not is_released() and environ.get("CASERVER_HTTP_TOKEN") and not environ.get("CASERVER_HTTP_TOKEN_FILE"):
+        return parsed.text("token-file")
     return parsed.text("token-file") or ("" if parsed.text("token") else variable(environ, "HTTP_TOKEN_FILE"))
 
 

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -26,6 +27,21 @@ _BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed a
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
+class OutputFailed(OSError):
+    """Standard output cannot be written, as on a full disk."""
+
+
+@contextmanager
+def writing_output() -> Iterator[None]:
+    """Tell a failure of standard output from the failures of other files. A closed pipe stays a BrokenPipeError."""
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except OSError as exc:
+        raise OutputFailed(*exc.args) from exc
+
+
 def say(text: str) -> None:
     """Print a message to standard output, ending the line."""
     emit(respelled(text, sys.stdout))
@@ -33,7 +49,8 @@ def say(text: str) -> None:
 
 def emit(text: str) -> None:
     """Print data to standard output, ending the line. Unlike in a message, every word stays as it is."""
-    _write(text, sys.stdout)
+    with writing_output():
+        _write(text, sys.stdout)
 
 
 def complain(text: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
@@ -36,7 +37,8 @@ def check_servers(health: Any) -> list[Check]:
             fault, remedy = "falls behind", "check its disk, its load and the network"
             if contact != "never" and go_duration(contact) > _HANGS_AFTER:
                 fault, remedy = "does not answer and may hang", "restart it, or look for the reason in its log"
-            found.append(Check("servers", f"{name} {fault} (last contact: {contact}); {margin}", remedy))
+            rounded = re.sub(r"(?<=\.\d)\d+", "", contact)
+            found.append(Check("servers", f"{name} {fault} (last contact: {rounded}); {margin}", remedy))
         elif not each["Voter"]:
             problem = f"{name} is catching up and has no vote; {margin}"
             found.append(Check("servers", problem, "wait, and stop no other server until then"))

@@ -39,6 +39,7 @@ TOP_LEVEL: Mapping[str, object] = {
     "CreateIndex": 0,
     "ModifyIndex": 0,
 }
+_BY_HAND = "\nNothing renews this leaf. After a change of the root, `rotate -wait` and `revoke` wait until you repeat this command."
 FORCE = "ForceWithoutCrossSigning"
 
 
@@ -158,13 +159,13 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
 
 
 def _files_text(parsed: Parsed, leaf: Any) -> str:
-    """Say which files were written, or how to get some."""
+    """Say which files were written, or how to get some. Also say that nothing renews this leaf."""
     files = {"certificate": parsed.text("cert-out"), "private key": parsed.text("key-out")}
     if saved := [f"the {what} to {file}" for what, file in files.items() if file]:
-        return printable(f"Saved {' and '.join(saved)}.")
+        return printable(f"Saved {' and '.join(saved)}.") + _BY_HAND
     name = re.sub(r"[^\w.-]", "_", leaf["Service"])
     flags = f"-cert-out={name}.crt" + (f" -key-out={name}.key" if leaf.get("PrivateKeyPEM") else "")
-    return f"No file was written. To save the files, repeat the command with: {flags}"
+    return f"No file was written. To save the files, repeat the command with: {flags}{_BY_HAND}"
 
 
 def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> None:

@@ -340,6 +340,8 @@ def _next_steps(report: Report) -> str:
     lines = ["Repair these holders (caserver help host-problem). Then run:", f"  {again}"] if report["Behind"] else []
     if any(each.get("HostID") for each in report["Behind"]):
         lines += ["If one of these hosts is lost or stolen, revoke it, too:", "  caserver connect ca revoke -host=NAME"]
+    if not is_released() and any(each.get("Reason") == "NoNewLeaf" for each in report["Behind"]):
+        lines.append("If you fetched one of these leaves with `caserver cert` or `sign`, repeat that command first.")
     if report["Unknown"]:
         lines.append("Check that your services have new leaves, as with `caserver connect ca doctor -tls`.")
     return "\n".join(

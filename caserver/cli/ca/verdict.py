@@ -251,7 +251,7 @@ def _remedy(check: Check) -> str:
 
 def _item(title: str, text: str, indent: int, width: int, most: int) -> list[str]:
     """Return a text beside its title, in ``most`` lines at most. A command stays in one line, so that it can be copied."""
-    text = printable(respelled(text, sys.stdout).replace("\n", "; "))
+    text = printable(respelled(text, sys.stdout).replace(".\n", ". ").replace("\n", "; "))
     text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0") if len(found[0]) < width - indent else found[0], text)
     wrapped = textwrap.wrap(text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False)
     lines = [each.replace("\0", " ") for each in wrapped]

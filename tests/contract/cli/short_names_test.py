@@ -246,6 +246,22 @@ def test_a_released_name_keeps_its_errors_on_a_terminal(capsys: Capture) -> None
     assert terminal.seen == capsys.readouterr().err
 
 
+async def test_your_own_token_beats_the_token_file_of_the_admin_shell(tmp_path: Path, capsys: Capture) -> None:
+    (tmp_path / "management.token").write_text(MASTER)
+    async with guarded() as world:
+        environ = {"CONSUL_HTTP_TOKEN_FILE": str(tmp_path / "management.token"), "CASERVER_HTTP_TOKEN": UNKNOWN}
+        environ["CASERVER_HTTP_ADDR"] = "{}:{}".format(*world.server.addresses[0])
+
+        assert await asyncio.to_thread(main, ["tokens"], environ) == 1
+        assert "do not know your token" in capsys.readouterr().err
+        assert await asyncio.to_thread(main, ["acl", "token", "list"], environ) == 0  # as in the releases
+
+
+async def test_a_leaf_that_was_fetched_by_hand_explains_why_revoke_waits(capsys: Capture) -> None:
+    async with guarded() as world:
+        assert "rotate -wait` and `revoke` wait" in (await run(world, capsys, "cert web"))[0]
+
+
 async def test_revoke_takes_the_ids_that_the_lists_show(capsys: Capture) -> None:
     async with guarded() as world:
         token = (await made_token(world, 'operator = "read"'))["AccessorID"]

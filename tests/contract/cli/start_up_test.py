@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -64,3 +65,12 @@ def test_a_closed_standard_output_gives_no_traceback() -> None:
         os.close(writing)
 
     assert (done.returncode, done.stderr) == (1, b"")
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_full_disk_below_standard_output_gives_an_error(unbuffered: str) -> None:
+    with Path("/dev/full").open("w") as full:
+        command, environ = [sys.executable, "-m", "caserver", "version"], {**os.environ, "PYTHONUNBUFFERED": unbuffered}
+        done = subprocess.run(command, check=False, stdout=full, stderr=subprocess.PIPE, env=environ, text=True)
+
+    assert (done.returncode, done.stderr) == (1, "Cannot write the output: No space left on device\n")

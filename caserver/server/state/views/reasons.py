@@ -53,7 +53,8 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "it has not confirmed the change",
         (
             "start each of its agents or programs, and check that they reach the servers; delete a host that is gone; "
-            "for an agent that has moved or was replaced, use revoke -force; with a token, a container needs its own holder"
+            "for an agent that has moved or was replaced, use revoke -force; "
+            "an agent that uses a token in a container needs the setting holder, because its host name changes"
         ),
     ),
     Reason.NO_NEW_LEAF: (
