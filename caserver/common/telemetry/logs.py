@@ -21,7 +21,6 @@ from typing import Any, TextIO
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
-from caserver.commands import with_short_names
 from caserver.common.environment import Clock
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.common.text.quoting import printable
@@ -41,7 +40,6 @@ _LABEL_WIDTH = 7  # of "[ERROR]"
 _PRIVATE_KEY = re.compile(
     r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----.*?(?:-----END [A-Z0-9 ]*PRIVATE KEY-----|\Z)", re.DOTALL
 )
-_MESSAGES = {"event", "action", "detail", "error", "problem", "reason", "remedy", "warning"}  # other keys have data
 _SECRET_MIN = 8  # characters; a shorter one would redact ordinary words
 _PLAIN = re.compile(r"[^\s\"=]+")
 
@@ -77,7 +75,6 @@ def configure(
         _add_traceback,
         stamp,
         guard,
-        _respell,
         render,
     ]
     structlog.configure(
@@ -120,14 +117,6 @@ def _add_traceback(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
         found = found[1]
     if isinstance(found, BaseException):
         event["traceback"] = "".join(traceback.format_exception(found))
-    return event
-
-
-def _respell(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
-    """Give remedies the short names of commands. The API has the same texts with the released spellings."""
-    for key in _MESSAGES & event.keys():
-        if isinstance(text := event[key], str) and "caserver " in text:
-            event[key] = with_short_names(text)
     return event
 
 
