@@ -1,7 +1,7 @@
 """The table of all commands: the name of each, its released spelling, and the module of ``cli`` that implements it.
 
-Messages of the API and of the Python client name commands in the released spelling. Programs match on these texts, and the
-command line of every release can run that spelling. ``with_short_names`` translates a message just before a person reads it.
+Messages of the API, of the Python client and in logs name commands in the released spelling. Programs match on these texts, and the
+command line of every release can run that spelling. ``with_short_names`` translates a message just before a command prints it.
 """
 
 from __future__ import annotations

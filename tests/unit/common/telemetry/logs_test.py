@@ -218,12 +218,3 @@ def test_a_block_of_a_key_is_logged_without_its_body() -> None:
     structlog.get_logger("agent").info("read", blocks=pem.blocks(KEY))
 
     assert "hunter2" not in stream.getvalue()
-
-
-def test_a_remedy_gets_the_short_names_and_other_values_stay() -> None:
-    stream, text = configured(as_json=True), "run caserver connect ca doctor"
-
-    structlog.get_logger().warning(text, error=text, command=text)
-
-    line = json.loads(stream.getvalue())
-    assert (line["@message"], line["error"], line["command"]) == ("run caserver doctor", "run caserver doctor", text)
