@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from caserver.cli.acl import ACL
-from caserver.cli.api import api_flags
+from caserver.cli.api import api_flags, token_file
 from caserver.cli.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.management import ANONYMOUS, HOST_METHOD, is_management, managing_policies, read_access, rights_of
 from caserver.cli.out_files import warn_of_file
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
+from caserver.cli.style import is_released
 from caserver.client.client import variable
 from caserver.common.files import replacing
 from caserver.common.text.quoting import first_few, printable
@@ -28,6 +29,11 @@ _ROUNDS = 10
 def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """The new token has a file of its own until the old one is deleted, so an interruption loses neither."""
     given = parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE")
+    if given and not (is_released() or token_file(parsed, environ)):  # the file has another token than the caller's
+        raise UsageError(
+            "this command replaces a token in a file, but you have set -token or CASERVER_HTTP_TOKEN; "
+            "save the token in a file, and give that file with -token-file"
+        )
     if not given or not Path(given).is_file():
         raise UsageError("give the regular file with the token in -token-file or CONSUL_HTTP_TOKEN_FILE")
     path = Path(given).resolve()
