@@ -13,7 +13,7 @@ from typing import Any
 from caserver.cli import progress
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
-from caserver.cli.output import complain, counted, escaped, say, table
+from caserver.cli.output import complain, counted, escaped, say, table, writing_output
 from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -35,7 +35,8 @@ Report = Mapping[str, Any]
 def say_now(text: str) -> None:
     """Print a line before a wait. A pipe would otherwise hold the advice back until the end."""
     say(text)
-    sys.stdout.flush()
+    with writing_output():
+        sys.stdout.flush()
 
 
 def persistently(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from math import ceil, inf
 
@@ -82,10 +83,10 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
     try:
         with progress.shown_on(sys.stderr if is_json else sys.stdout):
             report = run.finish(query)
-    except (KeyboardInterrupt, CommandFailed) as exc:
+    except (KeyboardInterrupt, CommandFailed, OSError) as exc:  # OSError: the output cannot be written
         for each in escaped(run.postponed):
             complain(warning(each))
-        if isinstance(exc, KeyboardInterrupt):
+        if not isinstance(exc, CommandFailed):
             complain(f"\n{_UNFINISHED}")
         raise
     if is_json:
@@ -120,9 +121,12 @@ def _whole_id(api: API, flag: str, given: str) -> str:
         return given
     kind, member = _LISTS[flag]
     known = api.get(f"Error reading the {kind}s", f"/v1/acl/{kind}s")
-    if any(each.get("Name", "").lower() == given for each in known):
+    names: dict[str, str] = {each[member]: each.get("Name", "").lower() for each in known}
+    if not any(name == given or whole.startswith(given) for whole, name in names.items()):
+        names = _revoked(api, kind)  # the first run of a repeated command has deleted it
+    if given in names.values():
         return given
-    found: list[str] = [each[member] for each in known if each[member].startswith(given)]
+    found = [each for each in names if each.startswith(given)]
     if not found:
         raise CommandFailed(
             f'No {kind} has an ID that begins with "{given}"; `caserver {kind}s` shows the IDs. Nothing has changed.\n'
@@ -131,6 +135,15 @@ def _whole_id(api: API, flag: str, given: str) -> str:
     if len(found) > 1:
         raise CommandFailed(f'Several IDs begin with "{given}"; give one of them: {", ".join(found)}')
     return found[0]
+
+
+def _revoked(api: API, kind: str) -> dict[str, str]:
+    """Return the name for the ID of each host or token of the latest revocation. Asking for a plan changes nothing."""
+    with suppress(CommandFailed):  # as when there was no revocation
+        plan = api.call("Error revoking", "PUT", "/v1/connect/ca/revoke", query={"plan": "true"}).json()
+        matches = (re.fullmatch(rf"{kind} (?:(\S+) \()?([0-9a-f-]{{36}})\)?", each) for each in plan["Stolen"])
+        return {each[2]: (each[1] or "").lower() for each in matches if each}
+    return {}
 
 
 def _settle(parsed: Parsed) -> float | None:

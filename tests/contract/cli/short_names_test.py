@@ -257,6 +257,23 @@ async def test_your_own_token_beats_the_token_file_of_the_admin_shell(tmp_path: 
         assert await asyncio.to_thread(main, ["acl", "token", "list"], environ) == 0  # as in the releases
 
 
+async def test_replace_with_your_own_token_spares_that_of_the_admin_shell(tmp_path: Path, capsys: Capture) -> None:
+    async with guarded() as world:
+        manager, own = [(await made_token(world, 'acl = "write"'))["SecretID"] for _ in range(2)]
+        (file := tmp_path / "management.token").write_text(manager)
+        environ = {
+            "CONSUL_HTTP_TOKEN_FILE": str(file),
+            "CASERVER_HTTP_ADDR": "{}:{}".format(*world.server.addresses[0]),
+        }
+
+        for flags, variables in (([], {"CASERVER_HTTP_TOKEN": own}), ([f"-token={own}"], {})):
+            assert await asyncio.to_thread(main, ["tokens", "replace", *flags], environ | variables) == 1
+            assert "give that file with -token-file" in capsys.readouterr().err
+            assert file.read_text() == manager
+        assert await asyncio.to_thread(main, ["tokens", "replace"], environ) == 0
+        assert file.read_text() != manager
+
+
 async def test_a_leaf_that_was_fetched_by_hand_explains_why_revoke_waits(capsys: Capture) -> None:
     async with guarded() as world:
         assert "rotate -wait` and `revoke` wait" in (await run(world, capsys, "cert web"))[0]
@@ -272,6 +289,48 @@ async def test_revoke_takes_the_ids_that_the_lists_show(capsys: Capture) -> None
         for refused in (f"revoke -accessor-id={token[:7]}", f"connect ca revoke -accessor-id={token[:8]}"):
             assert "no token has this accessor ID" in (await run(world, capsys, refused, code=1))[1]
         assert "revoke -continue" in (await run(world, capsys, "revoke -accessor-id=0123abcd", code=1))[1]
+
+
+async def test_revoke_can_be_repeated_with_the_short_id_of_the_token_that_it_has_deleted(capsys: Capture) -> None:
+    async with guarded() as world:
+        token = (await made_token(world, 'operator = "read"'))["AccessorID"]
+        await put(world, f"/v1/connect/ca/revoke?accessor-id={token}", None)
+
+        assert token[:8] not in (await run(world, capsys, "tokens"))[0]
+        out, _ = await run(world, capsys, f"revoke -dry-run -format=json -accessor-id={token[:8]}")
+        assert json.loads(out)["Stolen"] == [f"token {token}"]
+        assert "No host has an ID" in (await run(world, capsys, f"revoke -host={token[:8]}", code=1))[1]
+
+
+WHOLE = "db310000-0000-4000-8000-000000000000"
+
+
+@pytest.mark.parametrize(
+    ("stolen", "given", "sent"),
+    [
+        (f"host {WHOLE}", "db310000", WHOLE),
+        (f"host web-1 ({WHOLE})", "db310000", WHOLE),
+        (f"host 2026AB01 ({WHOLE})", "2026ab01", "2026ab01"),
+    ],
+)
+def test_revoke_finds_the_host_that_it_has_deleted(capsys: Capture, stolen: str, given: str, sent: str) -> None:
+    latest = {"Stolen": ["all roots", stolen], "Warnings": []}
+
+    _, requests = answered(capsys, f"revoke -host={given} -dry-run -format=json", [], latest, latest)
+
+    assert requests[1] == "PUT /v1/connect/ca/revoke?plan=true"
+    assert f"host={sent}&" in requests[2]
+
+
+def test_a_revocation_that_a_full_disk_stops_says_that_it_is_unfinished(capsys: Capture) -> None:
+    report = {"RootIDs": ["aa"], "Steps": ["Delete host web-1."], "Unknown": "", "Warnings": []}
+    with Path("/dev/full").open("w") as full, redirect_stdout(full), scripted_server() as server:
+        server.answers_in_turn(json.dumps(report))
+        assert main(["revoke", "-host=web-1", f"-http-addr={server.address}"], {}) == 1
+
+    err = capsys.readouterr().err
+    assert "The revocation may be unfinished" in err
+    assert "Cannot write the output: No space left on device" in err
 
 
 def test_revoke_prefers_the_name_of_a_host_to_the_id_of_another_one(capsys: Capture) -> None:
