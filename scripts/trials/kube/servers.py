@@ -76,7 +76,8 @@ def await_rollouts(node: Node, namespace: str) -> None:
 def rotate(node: Node) -> str:
     """Rotate the root, and return the ID of the former one."""
     former = json.loads(node.run("curl -fsS 127.0.0.1:8500/v1/connect/ca/roots"))["ActiveRootID"]
-    type_section(node, "guides/rotate.md#rotate")
+    # Without -wait, as the guide says for pods. It would also wait for the deleted agents of an upgrade.
+    type_all(node, [each.removesuffix(" -wait") for each in commands("guides/rotate.md#rotate")])
     return str(former)
 
 
