@@ -18,7 +18,7 @@ _MARK = re.compile(rf"<{_WORD}:(\d+)>")
 
 
 class Colour(IntEnum):
-    """What a colour means; the values are the codes of ECMA-48."""
+    """The meanings of colours; the values are the codes of ECMA-48."""
 
     STRONG = 1
     BAD = 31

@@ -1,4 +1,4 @@
-"""What ``caserver`` prints without a command: the overview, the commands of a group, and suggestions."""
+"""Help for a missing or mistyped command: the overview, the commands of a group, and suggestions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the short names print: lists, results and errors."""
+"""The lists, results and errors of the short names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `partners add` warns of."""
+"""The warnings of `partners add`."""
 
 import pytest
 import pytest_asyncio
