@@ -17,8 +17,9 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.lists import Listing, show_list
 from caserver.cli.out_files import output_file
-from caserver.cli.output import complain, format_flag, say, server_now
+from caserver.cli.output import complain, escaped, format_flag, say, server_now
 from caserver.cli.results import show_data
+from caserver.cli.streams import flush
 from caserver.cli.style import is_released
 from caserver.cli.token_files import is_superseded, mark_token, token_with_secret
 from caserver.client import Answer, UnexpectedResponse
@@ -155,17 +156,30 @@ class ACL:
             say(done)
         show_data(self.parsed, document, lambda found: as_text(found, self.parsed.switch("meta")) + "\n")
 
+    def show_secret(
+        self, created: Document, as_text: Callable[[Any, bool], str], *, done: str = "", remedy: str = ""
+    ) -> None:
+        """Print a new token or join string. If the output fails, say that it exists."""
+        try:
+            self.show(created, as_text, done=done)
+            flush()
+        except OSError:
+            complain(undelivered(created, remedy))
+            raise
+
     def show_list(self, items: Any, long: Callable[[Any, bool], str], short: Callable[[Any], Listing]) -> None:
         """Print a list; see ``lists.show_list``."""
         show_list(self.parsed, items, lambda found: long(found, self.parsed.switch("meta")) + "\n", short)
 
-    def create(self, request: Callable[[], Document], as_text: Callable[[Any, bool], str], *secrets: str) -> None:
+    def create(
+        self, request: Callable[[], Document], as_text: Callable[[Any, bool], str], *secrets: str, remedy: str = ""
+    ) -> None:
         """Print the answer of ``request`` without its ``secrets`` if -out names a file, which gets the first of them.
 
-        The file is opened before the request, because the server shows a secret only once.
+        The file is opened before the request, because the server shows a secret only once. ``remedy``: see ``undelivered``.
         """
         if "out" not in self.parsed.given:
-            return self.show(request(), as_text)
+            return self.show_secret(request(), as_text, remedy=remedy)
         path, created = Path(self.parsed.text("out")), None
         failure = f'Cannot write -out="{self.parsed.text("out")}"'
         try:
@@ -178,7 +192,7 @@ class ACL:
         except OSError as exc:
             if created is None:
                 raise CommandFailed(f"{failure}: {exc.strerror}. Nothing was created") from exc
-            self.show(created, as_text)
+            self.show_secret(created, as_text, remedy=remedy)
             raise CommandFailed(f"{failure}: {exc.strerror}. Copy the secret from the output") from exc
         return self.show({name: value for name, value in created.items() if name not in secrets}, as_text)
 
@@ -192,6 +206,22 @@ class ACL:
             return bool(parse_join(data.decode())) and len(data.split()) == 1
         except ValueError:
             return False
+
+
+def undelivered(created: Document, remedy: str = "") -> str:
+    """Return the message about a new token or join string whose secret could not be written.
+
+    ``remedy`` replaces the command that deletes it.
+    """
+    if "AccessorID" in created:
+        name = escaped(created["AccessorID"])
+        subject, command = f"token {name}", f"caserver acl token delete -id={name}"
+    else:
+        name = escaped(created.get("ID"))
+        subject = f"join {'string' if 'Join' in created else 'token'} for the host {name}"
+        command = f"caserver acl host delete -id={name}"
+    remedy = remedy or f"Delete it with: {command}"
+    return f"The new {subject} is valid, but its secret could not be written.\n{remedy}"
 
 
 # Layout
@@ -249,8 +279,11 @@ def go_time(text: str) -> str:
 
 
 def _bootstrap(acl: ACL) -> None:
+    remedy = "You need another management token to delete it. To get one, see `caserver help lost-token`."
     try:
-        acl.create(lambda: acl.call("Failed ACL bootstrapping", "PUT", "bootstrap"), token_text, "SecretID")
+        acl.create(
+            lambda: acl.call("Failed ACL bootstrapping", "PUT", "bootstrap"), token_text, "SecretID", remedy=remedy
+        )
     except CommandFailed as exc:
         if (index := re.search(r"reset index: ([0-9]+)", str(exc))) is None:
             raise

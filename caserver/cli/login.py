@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
-from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents
+from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents, undelivered
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, short_ids
@@ -46,6 +46,7 @@ def _log_in(parsed: Parsed, environ: Mapping[str, str]) -> None:
         with output_file(path, partial(is_superseded, parsed, environ, path, answer.json())) as file:
             file.write(str(answer.json()["SecretID"]).encode())
     except OSError as exc:
+        complain(undelivered(answer.json()))
         raise CommandFailed(f"Error writing the token to {sink}: {exc}") from exc
 
 

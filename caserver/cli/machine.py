@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,6 +16,7 @@ from caserver.cli.flags import CommandFailed
 from caserver.cli.help import SHIPPED
 from caserver.cli.out_files import warn_of_file
 from caserver.cli.output import complain, say
+from caserver.cli.streams import flush
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
 
@@ -204,7 +204,7 @@ class Machine:
             return
         for text, step in self.steps:
             say(text[0].upper() + text[1:])
-            sys.stdout.flush()
+            flush()
             step()
 
     def apply(self, *, restart: bool, force: bool = False, start: bool = True) -> None:

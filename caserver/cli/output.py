@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TextIO
 
-from caserver.cli.colour import padded, plain, rendered
+from caserver.cli.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.flags import Flag, Parsed
 from caserver.cli.progress import write_above
-from caserver.cli.style import respelled
+from caserver.cli.streams import OutputFailed as OutputFailed  # noqa: PLC0414 - for the callers of ``say``
+from caserver.cli.streams import flush
+from caserver.cli.streams import writing_output as writing_output  # noqa: PLC0414
+from caserver.cli.style import is_released, respelled
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
@@ -27,30 +29,20 @@ _BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed a
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
-class OutputFailed(OSError):
-    """Standard output cannot be written, as on a full disk."""
-
-
-@contextmanager
-def writing_output() -> Iterator[None]:
-    """Tell a failure of standard output from the failures of other files. A closed pipe stays a BrokenPipeError."""
-    try:
-        yield
-    except BrokenPipeError:
-        raise
-    except OSError as exc:
-        raise OutputFailed(*exc.args) from exc
-
-
 def say(text: str) -> None:
     """Print a message to standard output, ending the line."""
     emit(respelled(text, sys.stdout))
 
 
+def say_now(text: str) -> None:
+    """Print a message before a wait. A pipe would otherwise hold the advice back until the end."""
+    say(text)
+    flush()
+
+
 def emit(text: str) -> None:
     """Print data to standard output, ending the line. Unlike in a message, every word stays as it is."""
-    with writing_output():
-        _write(text, sys.stdout)
+    _write(text, sys.stdout)
 
 
 def complain(text: str) -> None:
@@ -62,10 +54,15 @@ def _write(text: str, stream: TextIO) -> None:
     write_above(rendered(printable_lines(text.removesuffix("\n") + "\n"), stream), stream)
 
 
+def warning(text: str) -> str:
+    """Return the line of a warning."""
+    return f"{'Warning:' if is_released() else paint('Warning:', Colour.WARNING)} {text}"
+
+
 def warn(warnings: list[str]) -> None:
     """Print the warnings of a server."""
     for each in escaped(warnings):
-        complain(f"Warning: {each}")
+        complain(warning(each))
 
 
 def format_flag(*formats: str) -> Flag:

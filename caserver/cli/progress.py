@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from typing import TextIO
 
 from caserver.cli.colour import rendered
+from caserver.cli.streams import write
 from caserver.cli.style import is_interactive, respelled
 from caserver.common.text.quoting import printable
 
@@ -25,8 +26,7 @@ class _Display:
         erasure = f"\x1b[{len(self.lines)}F\x1b[J" if self.lines else ""
         text = "".join(f"{each}\n" for each in lines)
         self.lines = lines
-        self.stream.write(erasure + (f"{_NO_WRAP}{text}{_WRAP}" if text else ""))
-        self.stream.flush()
+        write(erasure + (f"{_NO_WRAP}{text}{_WRAP}" if text else ""), self.stream, at_once=True)
 
 
 _DISPLAY = ContextVar[_Display | None]("display", default=None)
@@ -57,8 +57,7 @@ def update(text: str, *, line: str | None = None) -> None:
         display.draw([_shown(each, stream) for each in lines])
     elif line not in ("", display.printed):
         display.printed = line
-        stream.write(f"{_shown(line, stream)}\n")
-        stream.flush()
+        write(f"{_shown(line, stream)}\n", stream, at_once=True)
 
 
 def size_of(stream: TextIO) -> os.terminal_size:
@@ -76,9 +75,8 @@ def _shown(line: str, stream: TextIO) -> str:
 def write_above(text: str, stream: TextIO) -> None:
     """Write finished text, and keep the display below it."""
     if (display := _DISPLAY.get()) is None or not (lines := display.lines):
-        stream.write(text)
+        write(text, stream)
         return
     display.draw([])
-    stream.write(text)
-    stream.flush()
+    write(text, stream, at_once=True)
     display.draw(lines)

@@ -21,6 +21,7 @@ from caserver.cli.machine import execute
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
+from caserver.cli.streams import flush
 from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
@@ -245,7 +246,7 @@ class _Change:
         remote = ["sudo"] * self._parsed.switch("sudo") + ["caserver", "operator", "keyring", "set"]
         for destination in self._parsed.arguments:
             command = ["ssh", "--", destination, *remote, f"-round={number}", f"-beside={self._beside}"]
-            sys.stdout.flush()
+            flush()
             secret = f"{self._secret}\n".encode()
             output = _STDERR if self._parsed.text("format") == "json" else None
             if subprocess.run(command, input=secret, stdout=output, env=self._environ, check=False).returncode:  # noqa: S603

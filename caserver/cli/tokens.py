@@ -107,7 +107,7 @@ def _clone_token(acl: ACL) -> None:
     accessor_id = acl.token_id("Cannot clone a token without specifying the -id parameter")
     document = {"Description": acl.parsed.text("description")}
     token = acl.call("Failed to clone token", "PUT", "token", accessor_id, "clone", document=document)
-    acl.show(token, token_text, done="Token cloned successfully.")
+    acl.show_secret(token, token_text, done="Token cloned successfully.")
 
 
 def _delete_token(acl: ACL) -> None:

@@ -14,9 +14,9 @@ from caserver.cli import progress
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.follow import follow, holders_of, is_done
-from caserver.cli.ca.holders import say_now, warning, with_short_ids
+from caserver.cli.ca.holders import with_short_ids
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, emit, escaped, format_flag, say, table
+from caserver.cli.output import as_json, complain, emit, escaped, format_flag, say, say_now, table, warning
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse

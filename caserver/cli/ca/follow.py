@@ -6,10 +6,10 @@ from collections.abc import Callable
 from http import HTTPStatus
 
 from caserver.cli.api import API
-from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently, warning
+from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
-from caserver.cli.output import escaped
+from caserver.cli.output import escaped, warning
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import UnexpectedResponse

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
 from itertools import count
@@ -11,9 +10,8 @@ from math import ceil
 from typing import Any
 
 from caserver.cli import progress
-from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
-from caserver.cli.output import complain, counted, escaped, say, table, writing_output
+from caserver.cli.output import complain, counted, escaped, table
 from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -30,13 +28,6 @@ _BAR = 20  # characters
 _TOLD_MAX = 10  # holders that are named during a wait
 
 Report = Mapping[str, Any]
-
-
-def say_now(text: str) -> None:
-    """Print a line before a wait. A pipe would otherwise hold the advice back until the end."""
-    say(text)
-    with writing_output():
-        sys.stdout.flush()
 
 
 def persistently(
@@ -170,11 +161,6 @@ def _up_to_date(report: Report) -> int:
 def with_short_ids(text: str) -> str:
     """Return a text with the beginning of each root ID, which all commands accept."""
     return re.sub(r"\b[0-9a-f]{2}(?::[0-9a-f]{2}){19}\b(?!:[0-9a-f])", lambda found: found[0][:ROOT_ID_SHOWN], text)
-
-
-def warning(text: str) -> str:
-    """Return the line of a warning."""
-    return f"{'Warning:' if is_released() else paint('Warning:', Colour.WARNING)} {text}"
 
 
 def counts(report: Report) -> list[str]:

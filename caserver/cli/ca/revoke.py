@@ -11,12 +11,23 @@ from math import ceil, inf
 
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.holders import SETTLE, Report, Wait, counts, listed, persistently, say_now, warning, with_short_ids
+from caserver.cli.ca.holders import SETTLE, Report, Wait, counts, listed, persistently, with_short_ids
 from caserver.cli.ca.notices import unreachable_partners
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.lists import SHORT_ID
-from caserver.cli.output import as_json, complain, counted, emit, escaped, format_flag, say, with_short_remedies
+from caserver.cli.output import (
+    as_json,
+    complain,
+    counted,
+    emit,
+    escaped,
+    format_flag,
+    say,
+    say_now,
+    warning,
+    with_short_remedies,
+)
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.common.text.fields import go_duration

@@ -30,6 +30,7 @@ from caserver.cli.output import (
     warn,
     with_short_remedies,
 )
+from caserver.cli.streams import flush, write
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, UnexpectedResponse
@@ -85,7 +86,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
         index, is_lost = answer.headers["X-Consul-Index"], False
         if is_released():
             shown = _show_released(answer, shown, as_json=as_json)
-        sys.stdout.flush()
+        flush()
 
 
 def _show_verdict(api: API, answer: Answer, shown: str, *, as_json: bool) -> str:
@@ -130,8 +131,7 @@ def _redraw(shown: str, text: str) -> str:
     width, height = shutil.get_terminal_size()
     lines = [line[:width] for line in text.splitlines()][: height - 1]  # a line that wraps could not be replaced
     text, above = "".join(f"{line}\n" for line in lines), shown.count("\n")
-    sys.stdout.write((f"\x1b[{above}F" if above else "") + "\x1b[J" + text)
-    sys.stdout.flush()
+    write((f"\x1b[{above}F" if above else "") + "\x1b[J" + text, sys.stdout, at_once=True)
     return text
 
 

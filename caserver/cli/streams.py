@@ -1,0 +1,37 @@
+"""The only place that writes to standard output, so that a full disk ends every command with a message."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from typing import TextIO
+
+
+class OutputFailed(OSError):
+    """Standard output cannot be written, as on a full disk."""
+
+
+@contextmanager
+def writing_output() -> Iterator[None]:
+    """Tell a failure of standard output from the failures of other files. A closed pipe stays a BrokenPipeError."""
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except OSError as exc:
+        raise OutputFailed(*exc.args) from exc
+
+
+def write(text: str, stream: TextIO, *, at_once: bool = False) -> None:
+    """Write finished text; OutputFailed or BrokenPipeError if standard output fails."""
+    with writing_output() if stream is sys.stdout else nullcontext():
+        stream.write(text)
+        if at_once:
+            stream.flush()
+
+
+def flush() -> None:
+    """Send the buffered output before a wait or a child program. A pipe would otherwise hold it back until the end."""
+    with writing_output():
+        sys.stdout.flush()
