@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
-from caserver.cli.output import complain, listed_faults, say, warn_of_even_servers
+from caserver.cli.init_report import CA, ENV, TOKEN, conclude_files, report_servers
+from caserver.cli.output import OutputFailed, complain, listed_faults, warn_of_even_servers
+from caserver.cli.results import HERE, SETUP_FORMAT, narrate, next_command
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
@@ -32,7 +34,6 @@ if TYPE_CHECKING:
     from caserver.server.keys.keyring import Keyring
     from caserver.server.node.snapshots import Verified
 
-_ENV, _CA, _TOKEN = "admin.env", "https-ca.pem", "management.token"
 _SETTINGS = (
     Flag(
         "datacenter",
@@ -155,7 +156,7 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
             ip = ipaddress.ip_address("127.0.0.1" if address == "localhost" else address)
             ip = getattr(ip, "ipv4_mapped", None) or ip
             address, is_usable = str(ip), is_usable and not (ip.is_multicast or str(ip).startswith("fe80:"))
-        if name.lower() in (_ENV, _CA, _TOKEN):
+        if name.lower() in (ENV, CA, TOKEN):
             faults.append(f"{each}: init writes a file with this name; choose another one")
         if name.lower() in map(str.lower, servers):
             faults.append(f"{each}: the name is repeated; give each server its own, not only in another case")
@@ -281,29 +282,30 @@ def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
 
     files = _folders(config, token=token)
     urls = [f"https://{each}" for each in config.https_servers()]
-    variables = {"HTTP_ADDR": urls[0], "CACERT": out / _CA, "HTTP_TOKEN_FILE": out / _TOKEN}
+    variables = {"HTTP_ADDR": urls[0], "CACERT": out / CA, "HTTP_TOKEN_FILE": out / TOKEN}
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
     lines += [f"export CASERVER_HTTP_SERVERS={shlex.quote(','.join(urls))}"]
     lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
-    lines += [_FOLLOW.format(ca=_CA, token=_TOKEN)]
-    return files | {_CA: "".join(HttpsCA(_keyring(config)).pems), _TOKEN: f"{token}\n", _ENV: "\n".join(lines)}
+    lines += [_FOLLOW.format(ca=CA, token=TOKEN)]
+    return files | {CA: "".join(HttpsCA(_keyring(config)).pems), TOKEN: f"{token}\n", ENV: "\n".join(lines)}
 
 
-def _write(out: Path, files: Mapping[str, str | bytes]) -> None:
-    """Write all files or none. A rename of a complete directory would fail for a mount point."""
+def _write(out: Path, files: Mapping[str, str | bytes]) -> list[Path]:
+    """Write all files or none, and return their paths. A rename of a complete directory would fail for a mount point."""
     with ExitStack() as undo:
         for name, text in files.items():
             for directory in reversed((out / name).parents):
                 if not directory.is_dir():
                     directory.mkdir(0o700 if directory.is_relative_to(out) else 0o777)
                     undo.callback(directory.rmdir)
-            descriptor = os.open(out / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644 if name == _CA else 0o600)
+            descriptor = os.open(out / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644 if name == CA else 0o600)
             undo.callback((out / name).unlink)
             with os.fdopen(descriptor, "wb") as file:
                 file.write(os.fsencode(text))
                 file.flush()
                 os.fsync(descriptor)
         undo.pop_all()
+    return [out / name for name in files]
 
 
 def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str, AgentConfig]:
@@ -345,20 +347,24 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     if not others:
         raise CommandFailed(f"{source} has no other server to join; give the new one its own name and address")
     config = replace(present, peers=new.peers)
-    _write(Path(os.path.realpath(out)), _folders(config, others=others))
+    written = _write(Path(os.path.realpath(out)), _folders(config, others=others))
     if len(present.peers) == 1 and not parsed.texts("config-file"):
         # With only its own block, an empty first server would create a second CA.
         text = read_text(Path(source)).replace("join_existing", "# join_existing")
         with replacing(Path(source).resolve()) as file:
             file.write(f"{text}\n# Added servers.\n{_blocks(config)}{_JOIN}\n".encode())
-        say(f"Appended the new servers to {source}. If it is installed, copy that end to {present.node_name}, too.")
+        written.append(Path(source).resolve())
+        narrate(
+            parsed,
+            f"Appended the new servers to {source}. If it is installed, copy that end to {present.node_name}, too.",
+        )
     for each in present.peers.values():
         if each not in others:
             complain(f"Warning: left out {each.name} at {each.address}, whose name or address a new server takes")
-    say(f"Wrote {', '.join(str(out / name) for name in new.peers)}, with the cluster secret of {source}.")
-    say("Repeat there any later change of the secret, and your own settings in agent.hcl.\n")
+    narrate(parsed, f"Wrote {', '.join(str(out / name) for name in new.peers)}, with the cluster secret of {source}.")
+    narrate(parsed, "Repeat there any later change of the secret, and your own settings in agent.hcl.\n")
     added = {name: ServerAddress(each.address, config.ports.server) for name, each in new.peers.items()}
-    _say_steps(config, out, [add_peer_command(name, address) for name, address in added.items()])
+    report_servers(parsed, config, written, [add_peer_command(name, address) for name, address in added.items()])
 
 
 def _lost(parsed: Parsed) -> dict[str, object]:
@@ -401,8 +407,8 @@ def _verified(data: bytes, config: AgentConfig) -> Verified:
     return verify(data, keys)
 
 
-def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]:
-    """Verify the backup; return its copies by their paths, and a description."""
+def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str, dict[str, object]]:
+    """Verify the backup; return its copies by their paths, a description, and the facts for JSON."""
     from caserver.pki.certificates import format_time  # noqa: PLC0415
     from caserver.server.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
     from caserver.server.node.unpacking import open_snapshot  # noqa: PLC0415
@@ -434,13 +440,15 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str]
             f"Warning: the CA signs with the key {printable(root.key_name.label)} in an HSM; give each server "
             "connect { pkcs11 { ... } } and its PIN, as `caserver help hsm` says"
         )
-    saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else "an unknown time"
+    saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else None
     cluster = f" (cluster ID {snapshot.state.cluster_id})" if snapshot.state.chosen_domain else ""
-    return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, (
-        f"The servers begin with the CA {snapshot.state.trust_domain}{cluster}, as saved at {saved}.\n"
+    description = (
+        f"The servers begin with the CA {snapshot.state.trust_domain}{cluster}, as saved at {saved or 'an unknown time'}.\n"
         "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
         "Hosts keep calling the old addresses: move their DNS names, or see `caserver help restore`.\n"
     )
+    facts: dict[str, object] = {"Backup": {"TrustDomain": snapshot.state.trust_domain, "SavedAt": saved}}
+    return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, description, facts
 
 
 def _require_usage(parsed: Parsed) -> None:
@@ -477,7 +485,8 @@ def _for_kubernetes(parsed: Parsed) -> None:
     from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415
     from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
 
-    if others := [*(f"-{name}" for name in parsed.given if name not in ("out", "kubernetes")), *parsed.arguments]:
+    flags = [f"-{name}" for name in parsed.given if name not in ("out", "kubernetes", "format")]
+    if others := [*flags, *parsed.arguments]:
         raise UsageError(
             f"-kubernetes writes only secrets; remove {printable(others[0])}. Servers and settings are in "
             "deploy/kubernetes/servers.hcl"
@@ -485,17 +494,20 @@ def _for_kubernetes(parsed: Parsed) -> None:
     if not parsed.text("out"):
         raise UsageError("give -out=DIR")
     entropy, out = SystemEntropy(), Path(parsed.text("out"))
+    whole = Path(os.path.realpath(out))
     secret, token = generate_secret(entropy), f"{cluster_id_from(entropy.bytes(16))}\n"
     https_ca = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
-    files = {"cluster_secret": f"{secret}\n", _TOKEN: token, _CA: https_ca}
+    files = {"cluster_secret": f"{secret}\n", TOKEN: token, CA: https_ca}
     files[MANIFEST] = manifest(cluster_secret=files["cluster_secret"], token=token, https_ca=https_ca)
     try:
         _require_empty(out)
-        _write(Path(os.path.realpath(out)), files)
+        written = _write(whole, files)
     except OSError as exc:
         raise _unwritable(out, exc) from exc
-    say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.")
-    say(f"Give its {MANIFEST} to `kubectl create -f`. `caserver help kubernetes` has the further steps.")
+    narrate(parsed, f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.")
+    narrate(parsed, f"Give its {MANIFEST} to `kubectl create -f`. `caserver help kubernetes` has the further steps.")
+    create = shlex.join(["kubectl", "create", "-f", str(whole / MANIFEST)])
+    conclude_files(parsed, out, written, Manifest=str(whole / MANIFEST), Next=[next_command(HERE, create)])
 
 
 def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -509,34 +521,22 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     _require_usage(parsed)
     entropy, out, restores = SystemEntropy(), Path(parsed.text("out")), "restore" in parsed.given
     config = _checked(parsed, _lost(parsed) if restores else {"cluster_secret": generate_secret(entropy)})
-    copies, beginning = _backup(parsed, config) if restores else ({}, "")
+    copies, beginning, facts = _backup(parsed, config) if restores else ({}, "", {})
     try:
         if parsed.switch("add"):
             _add(parsed, environ, config, out)
             return
         _require_empty(out, ", or -add")
         whole = Path(os.path.realpath(out))
-        _write(whole, {**copies, **_files(config, whole, cluster_id_from(entropy.bytes(16)))})
+        written = _write(whole, {**copies, **_files(config, whole, cluster_id_from(entropy.bytes(16)))})
+    except (OutputFailed, BrokenPipeError):  # the folders of -add are complete
+        raise
     except OSError as exc:
         raise _unwritable(out, exc) from exc
     warn_of_even_servers(len(config.peers))
-    say(f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n{beginning}")
+    narrate(parsed, f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n{beginning}")
     joining = [] if restores else ["caserver acl join-token create -service=web -out=web.join"]
-    _say_steps(config, out, ["caserver connect ca doctor", *joining])
-
-
-def _say_steps(config: AgentConfig, out: Path, commands: Sequence[str]) -> None:
-    if is_loopback(config.own_address):
-        say("Start the servers:")
-        steps = [f"caserver agent -config-file={shlex.quote(f'{out}/{name}/agent.hcl')} &" for name in config.peers]
-    else:
-        ports = f"{config.ports.server} and {config.ports.forward} between the servers, and {config.ports.https}"
-        say(f"Open the ports {ports} for clients.\nCopy each folder to its server, and run there as root:")
-        steps = [f"caserver install {name}    # on {peer.address}" for name, peer in config.peers.items()]
-    env = Path(os.path.realpath(out)) / _ENV
-    steps += ["\nThen, on this machine:", f". {shlex.quote(str(env))}"] if env.exists() else [f"\nThen, with {_ENV}:"]
-    steps += commands
-    say("\n".join(each if each.startswith("\n") else f"    {each}" for each in steps))
+    report_servers(parsed, config, written, ["caserver connect ca doctor", *joining], **facts)
 
 
 COMMANDS = (
@@ -548,7 +548,7 @@ COMMANDS = (
         "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
         "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
         "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver server "
-        f"-config-file=DIR/NAME/agent.hcl`. DIR/{_ENV} points your commands to the servers, {_CA} and {_TOKEN}.\n\n"
+        f"-config-file=DIR/NAME/agent.hcl`. DIR/{ENV} points your commands to the servers, {CA} and {TOKEN}.\n\n"
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
         "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
         "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
@@ -571,6 +571,7 @@ COMMANDS = (
                 *_NEW_CA,
                 *_SETTINGS,
                 Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),
+                SETUP_FORMAT,
             ),
             (
                 "For further servers, or a lost cluster",

@@ -7,6 +7,8 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,9 +17,9 @@ from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Pars
 from caserver.cli.install_hsm import plan_hsm
 from caserver.cli.install_proxy import plan_proxy
 from caserver.cli.install_wait import wait_for_cluster
-from caserver.cli.installed import Installed
+from caserver.cli.installed import Installed, joined_host
 from caserver.cli.machine import Machine, unit_word
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain
 from caserver.cli.places import (
     AGENT,
     ARGS,
@@ -34,8 +36,10 @@ from caserver.cli.places import (
     UNITS,
     WORKLOAD,
 )
+from caserver.cli.results import ADMIN_SHELL, HERE, SETUP_FORMAT, next_command
 from caserver.cli.workload import EXEC_FLAGS
-from caserver.client import ClientSettings
+from caserver.client import ClientError, ClientSettings
+from caserver.commands import with_short_names
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import read_certificates, read_text
 from caserver.errors import Corrupt
@@ -223,14 +227,23 @@ def _install_again(machine: Machine, *, start: bool) -> None:
         _refuse_second_ca(machine, settings)
     _plan_unit(machine, settings)
     machine.apply(restart=False, start=start)
+    _conclude_server(machine, settings, is_ready=None)
+
+
+def _conclude_server(machine: Machine, settings: Installed, *, is_ready: bool | None) -> None:
+    """Print the JSON. A fact that the settings lack is null."""
+    name = settings.text("node_name")
+    address, port = settings.text(f"peer.{name}.address"), settings.text("ports.https")
+    url = f"https://{ServerAddress(address, int(port))}" if address and port.isdecimal() else None
+    machine.conclude(Server={"Name": name or None, "Address": address or None, "URL": url}, ClusterReady=is_ready)
 
 
 def install_server(
-    machine: Machine, folder: Path, *, start: bool = True, wait: Callable[[AgentConfig], None] = lambda _: None
+    machine: Machine, folder: Path, *, start: bool = True, wait: Callable[[AgentConfig], bool | None] = lambda _: None
 ) -> None:
     """Install and start the server whose folder ``init`` wrote, or whose settings are in /etc/caserver.
 
-    ``wait`` runs after the start of a server from a folder.
+    ``wait`` runs after the start of a server from a folder, and returns whether the cluster is ready.
     """
     machine.require_root()  # before the folder, which is closed to others
     if folder.resolve() in (machine.at(SETTINGS).resolve(), machine.at(CONFIGS).resolve()):
@@ -252,14 +265,21 @@ def install_server(
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
     machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
     machine.apply(restart=False, start=start)
+    is_ready = None
     if start and not machine.dry_run:
-        wait(config)
+        is_ready = wait(config)
         if config.join_existing:
             command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
-            say(f"If this server is new to the cluster, run with admin.env: {command}")
-        say("When all servers run, check the cluster with: caserver connect ca doctor")
+            machine.tell(f"If this server is new to the cluster, run with admin.env: {command}")
+            machine.outcome.next.append(next_command(ADMIN_SHELL, with_short_names(command)))
+        machine.tell("When all servers run, check the cluster with: caserver connect ca doctor")
+        machine.outcome.next.append(next_command(ADMIN_SHELL, "caserver doctor"))
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
-        say(f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}")
+        machine.tell(
+            f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}"
+        )
+        machine.outcome.next.append(next_command(HERE, f"rm -r {last_argument(folder.absolute())}"))
+    _conclude_server(machine, settings, is_ready=is_ready)
 
 
 def _quoted(text: str) -> str:
@@ -329,6 +349,13 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run:
         _require_certificate(machine, service, block["directory"])
+    machine.conclude(
+        HostID=joined_host(machine),
+        Joined=STATE in machine.outcome.written,
+        Service=service,
+        Directory=block.get("directory"),
+        Socket=block.get("socket"),
+    )
 
 
 def _refuse_control_characters(parsed: Parsed) -> None:
@@ -392,16 +419,22 @@ def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> N
 
 def _join(machine: Machine, given: JoinString, source: str, settings: Settings) -> bool:
     """Join now, unless this is a dry run or the string was used here; return whether the host has a new key."""
-    from caserver.host.workload.joining import former_host, join_with  # noqa: PLC0415 - loads the certificate library
+    from caserver.host.workload.joining import former_host, join_with, was_applied  # noqa: PLC0415 - loads the certificate library
 
     if machine.dry_run:
-        say(f"Would join at {', '.join(given.servers)}, unless this string was used here, and write {STATE}")
+        machine.tell(f"Would join at {', '.join(given.servers)}, unless this string was used here, and write {STATE}")
+        with suppress(ClientError):  # only root can check it
+            if was_applied(given, machine.at(STATE)):
+                return False
+    elif join_with(given, source, machine.at(STATE), settings) is None:
         return False
-    if join_with(given, source, machine.at(STATE), settings) is None:
+    machine.outcome.written.append(STATE)
+    machine.outcome.is_changed = True
+    if machine.dry_run:
         return False
     hint = former_host(machine.at(STATE))
     advice = "" if source == _STANDARD_INPUT else f" You can delete {source}."
-    say(f"Joined.{advice}" + (f"\nNote: {hint}" if hint else ""))
+    machine.tell(f"Joined.{advice}" + (f"\nNote: {hint}" if hint else ""))
     return True
 
 
@@ -418,15 +451,14 @@ def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
         raise UsageError("give either the folder of one server, or -service with -out or -socket")
     script = Path(sys.argv[0]).resolve()
     program = [str(script)] if script.name == "caserver" else [sys.executable, "-m", "caserver"]
-    machine = Machine("caserver-workload" if is_host else "caserver", program, parsed.switch("dry-run"))
+    machine = Machine("caserver-workload" if is_host else "caserver", program, parsed.switch("dry-run"), parsed=parsed)
     umask = os.umask(0o022)  # the service must reach its files
     try:
         if is_host:
             install_workload(machine, parsed)
         else:
-            install_server(
-                machine, Path(parsed.arguments[0]), start=not parsed.switch("no-start"), wait=wait_for_cluster
-            )
+            wait = partial(wait_for_cluster, tell=machine.tell)
+            install_server(machine, Path(parsed.arguments[0]), start=not parsed.switch("no-start"), wait=wait)
     except OSError as exc:
         raise CommandFailed(f"Cannot install: {exc}. Correct that, and run install again.") from exc
     finally:
@@ -449,7 +481,7 @@ COMMANDS = (
         f"It never restarts a running server. After an upgrade or `caserver uninstall`, FOLDER may be {SETTINGS}.",
         example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
         "-reload=nginx",
-        flags=(*options(DRY_RUN, _NO_START), ("For the workload agent", _HOST)),
+        flags=(*options(DRY_RUN, _NO_START, SETUP_FORMAT), ("For the workload agent", _HOST)),
         run=_install,
     ),
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from caserver.cli.output import complain, say
@@ -17,17 +18,18 @@ _POLL = 0.2  # seconds
 _TIMEOUT = 3.0  # seconds for one server
 
 
-def wait_for_cluster(config: AgentConfig, *, seconds: float = 30.0) -> None:
+def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, seconds: float = 30.0) -> bool | None:
     """Wait until the servers have a leader and a root, unless one of them does not run yet.
 
-    Only ``tls.auto``, as ``init`` writes it, lets this verify the servers.
+    Return whether the cluster is ready; None if it was not asked. Only ``tls.auto``, as ``init`` writes it, lets this
+    verify the servers.
     """
     from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads asyncio
     from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - loads the certificate library
     from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415
 
     if config.join_existing or not (config.auto_tls and config.https_servers()):
-        return
+        return None
     pems = HttpsCA(Keyring([decode_secret(each.reveal()) for each in config.cluster_secrets])).pems
     settings = [
         ClientSettings(each, https=True, ca_pems=pems, read_timeout=_TIMEOUT) for each in config.https_servers()
@@ -40,14 +42,14 @@ def wait_for_cluster(config: AgentConfig, *, seconds: float = 30.0) -> None:
             try:
                 reasons += _reasons(each)
             except (ClientError, ValueError):
-                say(f"{each.address} does not answer yet. A new cluster starts when all its servers run.")
-                return
+                tell(f"{each.address} does not answer yet. A new cluster starts when all its servers run.")
+                return False
         if not reasons:
-            say("The cluster has a leader and a root.")
-            return
+            tell("The cluster has a leader and a root.")
+            return True
         if clock.monotonic() >= deadline:
             complain(f"Warning: the cluster is not ready after {seconds:.0f} s: {printable(reasons[0])}")
-            return
+            return False
         pause(_POLL)
 
 

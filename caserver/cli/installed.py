@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from caserver.cli import places
 from caserver.cli.machine import Machine
+from caserver.client import ClientError
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,3 +43,13 @@ class Installed:
     def data_dir(self) -> str:
         """Return the directory of a server's data."""
         return self.text("data_dir", places.DATA)
+
+
+def joined_host(machine: Machine) -> str | None:
+    """Return the ID of this host; None if it has not joined, or its state cannot be read."""
+    from caserver.host.workload.joining import host_id  # noqa: PLC0415 - loads the certificate library
+
+    try:
+        return host_id(machine.at(places.STATE))
+    except (ClientError, OSError):
+        return None

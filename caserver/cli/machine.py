@@ -12,10 +12,11 @@ from pathlib import Path, PurePath
 from textwrap import indent
 from zlib import crc32
 
-from caserver.cli.flags import CommandFailed
+from caserver.cli.flags import CommandFailed, Parsed
 from caserver.cli.help import SHIPPED
 from caserver.cli.out_files import warn_of_file
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain
+from caserver.cli.results import HERE, conclude, narrate, next_command
 from caserver.cli.streams import flush
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
@@ -48,6 +49,23 @@ def _is_stamped(found: str | None) -> bool:
 
 
 @dataclass(slots=True)
+class Outcome:
+    """The effect of the planned steps, for the JSON. It has paths and commands, and never the content of a file."""
+
+    is_changed: bool = False
+    written: list[str] = field(default_factory=list)
+    removed: list[str] = field(default_factory=list)
+    kept: dict[str, str] = field(default_factory=dict)  # path -> reason, if it needs one
+    commands: list[str] = field(default_factory=list)
+    units: list[dict[str, object]] = field(default_factory=list)
+    next: list[dict[str, str]] = field(default_factory=list)
+
+    def add_unit(self, name: str, *, enabled: bool, active: bool, needs_restart: bool = False) -> None:
+        """Note the state of a unit after the steps."""
+        self.units.append({"Name": name, "Enabled": enabled, "Active": active, "NeedsRestart": needs_restart})
+
+
+@dataclass(slots=True)
 class Machine:
     """The machine below ``root``, and the steps that it needs for ``unit``."""
 
@@ -58,6 +76,34 @@ class Machine:
     execute: Callable[[Sequence[str]], tuple[int, str]] = execute
     steps: list[tuple[str, Callable[[], object]]] = field(default_factory=list)
     verb: str = "install"  # the command that messages name
+    parsed: Parsed = field(default_factory=Parsed)  # for the format of the output
+    outcome: Outcome = field(default_factory=Outcome)
+
+    def tell(self, text: str) -> None:
+        """Print a message about a step."""
+        narrate(self.parsed, text)
+
+    def conclude(self, **facts: object) -> None:
+        """Print the outcome and further ``facts`` if the user has asked for JSON."""
+        outcome = self.outcome
+        document = {
+            "Changed": outcome.is_changed,
+            "DryRun": self.dry_run,
+            **facts,
+            "Units": outcome.units,
+            "Written": outcome.written,
+            "Removed": outcome.removed,
+            "Kept": [{"Path": path, "Reason": reason} for path, reason in outcome.kept.items()],
+            "Commands": outcome.commands,
+            "Next": outcome.next,
+        }
+        conclude(self.parsed, document)
+
+    def plan(self, text: str, step: Callable[[], object], listed: list[str], *items: str) -> None:
+        """Plan a step, and add the paths or commands by which it changes the machine to their list in the outcome."""
+        self.steps.append((text, step))
+        listed.extend(items)
+        self.outcome.is_changed |= bool(items)
 
     def at(self, path: str) -> Path:
         """Return the place of an absolute path."""
@@ -119,13 +165,14 @@ class Machine:
 
     def command(self, *command: str) -> None:
         """Plan a command."""
-        self.steps.append((f"run {shlex.join(command)}", partial(self.run, *command)))
+        line = shlex.join(command)
+        self.plan(f"run {line}", partial(self.run, *command), self.outcome.commands, line)
 
     def directory(self, path: str, mode: int = 0o755, owner: str = "") -> None:
         """Plan a directory and its parents, unless they exist."""
         if not os.path.isdir(self.at(path)):  # noqa: PTH112 - Path raises below a closed directory
             make = partial(self.at(path).mkdir, mode, parents=True, exist_ok=True)
-            self.steps.append((f"create {path} ({mode:04o})", make))
+            self.plan(f"create {path} ({mode:04o})", make, self.outcome.written, path)
             if owner:
                 self.command("chown", owner, str(self.at(path)))
 
@@ -157,7 +204,7 @@ class Machine:
                     self.run("chown", owner, f"{self.at(path)}{DRAFT}")
 
         content = f"\n{indent(shown, '    ')}" if self.dry_run else ""
-        self.steps.append((f"write {path} ({mode:04o} {owner or 'root'}){content}", write))
+        self.plan(f"write {path} ({mode:04o} {owner or 'root'}){content}", write, self.outcome.written, path)
 
     def is_shipped(self, name: str, path: str) -> bool:
         """Whether a file is missing, or an unedited file of ``deploy/``, of this or another release."""
@@ -169,6 +216,7 @@ class Machine:
         if (found := self.read(path)) is None or _is_stamped(found):
             self.file(path, _stamped(text), own=_ANY)
         else:
+            self.outcome.kept[path] = "edited"
             complain(
                 f"Warning: kept {path}, which you have edited; to get a new one, move it away and run install again"
             )
@@ -176,7 +224,7 @@ class Machine:
     def remove_stamped(self, path: str) -> None:
         """Plan to delete a file of ``stamped``, unless it was edited."""
         if _is_stamped(self.read(path)):
-            self.steps.append((f"delete {path}", self.at(path).unlink))
+            self.plan(f"delete {path}", self.at(path).unlink, self.outcome.removed, path)
 
     def _shipped_text(self, name: str) -> str:
         text = (SHIPPED / "deploy" / name).read_text(encoding="utf-8")
@@ -186,6 +234,7 @@ class Machine:
         """Plan to install or refresh a file of ``deploy/``. An edited file stays. ``user`` must be able to run caserver."""
         text = self._shipped_text(name)
         if not self.is_shipped(name, path):
+            self.outcome.kept[path] = "edited"
             remedy = "to get the file of this release, move yours away and run install again"
             complain(f"Warning: kept {path}, which differs from `caserver help deploy/{name}`; {remedy}")
         elif (self.read(path) or "").partition("\n")[2] != text:
@@ -200,10 +249,10 @@ class Machine:
     def take_steps(self) -> None:
         """Name and take each planned step; a dry run only names them."""
         if self.dry_run:
-            say("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
+            self.tell("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
             return
         for text, step in self.steps:
-            say(text[0].upper() + text[1:])
+            self.tell(text[0].upper() + text[1:])
             flush()
             step()
 
@@ -216,6 +265,11 @@ class Machine:
             self.command("systemctl", "daemon-reload")
         if start:
             self._plan_start(enabled=enabled, active=active, restart=restart and (changed or force))
+        is_running, needs_restart = start or active, changed and active and not restart
+        self.outcome.add_unit(self.unit, enabled=start or enabled, active=is_running, needs_restart=needs_restart)
+        if needs_restart or not is_running:
+            verb = "restart" if is_running else "enable --now"
+            self.outcome.next.append(next_command(HERE, f"systemctl {verb} {self.unit}"))
         if self.dry_run:
             self.take_steps()
             return
@@ -223,7 +277,7 @@ class Machine:
             pending.touch()
         self.take_steps()
         pending.unlink(missing_ok=True)
-        self._report(is_running=start or active, needs_restart=changed and active and not restart)
+        self._report(is_running=is_running, needs_restart=needs_restart)
 
     def _unit_state(self) -> tuple[bool, bool]:
         """Return whether the unit is enabled, and whether it is active."""
@@ -242,10 +296,10 @@ class Machine:
 
     def _report(self, *, is_running: bool, needs_restart: bool) -> None:
         if not is_running:
-            say(f"{self.unit} is installed. To start it: systemctl enable --now {self.unit}")
+            self.tell(f"{self.unit} is installed. To start it: systemctl enable --now {self.unit}")
         elif self.steps:
-            say(f"{self.unit} is running.")
+            self.tell(f"{self.unit} is running.")
         else:
-            say(f"{self.unit} is installed and running; no file changed.")
+            self.tell(f"{self.unit} is installed and running; no file changed.")
         if needs_restart:
-            say(f"It was not restarted. Run `systemctl restart {self.unit}`, on one server at a time.")
+            self.tell(f"It was not restarted. Run `systemctl restart {self.unit}`, on one server at a time.")

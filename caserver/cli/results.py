@@ -5,9 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from caserver.cli.flags import Parsed
+from caserver.cli.flags import Flag, Parsed
 from caserver.cli.output import as_json, complain, emit, escaped, say
 from caserver.cli.style import is_released
+
+HERE, ADMIN_SHELL = "this machine", "admin shell"
+# The flag of the commands that set up a machine.
+SETUP_FORMAT = Flag(
+    "format",
+    "Output format. The default is text. The JSON says whether anything has changed, or would change in a dry run, and "
+    "lists files and next commands. It has no secret. Messages then go to standard error.",
+    choices=("text", "json"),
+)
 
 
 def show_data(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
@@ -27,3 +36,8 @@ def conclude(parsed: Parsed, document: Any) -> None:
     """Print the result if the user has asked for JSON. The text was printed step by step, with ``narrate``."""
     if parsed.text("format") == "json":
         emit(as_json(document))
+
+
+def next_command(place: str, command: str) -> dict[str, str]:
+    """Return an item of the member ``Next``. ``place`` is ``HERE``, ``ADMIN_SHELL`` or the address of a server."""
+    return {"On": place, "Command": command}

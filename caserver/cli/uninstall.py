@@ -14,10 +14,10 @@ from pathlib import Path, PurePath
 
 from caserver.cli import places
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.installed import Installed
+from caserver.cli.installed import Installed, joined_host
 from caserver.cli.machine import PROGRAM, Machine
-from caserver.cli.output import say
-from caserver.client import ClientError
+from caserver.cli.results import ADMIN_SHELL, SETUP_FORMAT, next_command
+from caserver.commands import with_short_names
 from caserver.common.files import DRAFT, KEPT
 
 _ERASE = Flag("erase", "Also delete keys, settings, data, backups and the audit trail.", takes=Takes.NOTHING)
@@ -37,19 +37,21 @@ class Part:
 
 
 def _server_farewell(machine: Machine) -> str:
-    command = f"caserver operator raft remove-peer -id={shlex.quote(Installed.read(machine).text('node_name', 'NAME'))}"
+    command = _removal(machine, "caserver operator raft remove-peer", Installed.read(machine).text("node_name"), "NAME")
     return f"If this server leaves a cluster for good, remove it while a majority runs, with admin.env: {command}"
 
 
 def _host_farewell(machine: Machine) -> str:
-    from caserver.host.workload.joining import host_id  # noqa: PLC0415 - loads the certificate library
-
-    try:
-        host = host_id(machine.at(places.STATE))
-    except (ClientError, OSError):
-        host = None
-    command = f"caserver acl host delete -id={shlex.quote(host or 'ID')}"
+    command = _removal(machine, "caserver acl host delete", joined_host(machine), "ID")
     return f"The key of this host works until you run with admin.env: {command}"
+
+
+def _removal(machine: Machine, words: str, name: str | None, placeholder: str) -> str:
+    """Return the command that removes a part from its cluster. The outcome gets it only if the name is known."""
+    flag = f"-id={shlex.quote(name or placeholder)}"
+    if name:
+        machine.outcome.next.append(next_command(ADMIN_SHELL, f"{with_short_names(words)} {flag}"))
+    return f"{words} {flag}"
 
 
 PARTS = {
@@ -230,22 +232,28 @@ def _plan(machine: Machine, part: Part, *, erase: bool) -> dict[str, str]:
     kept = _kept(machine, part, settings, erase=erase)
     if machine.has_systemd():
         _plan_stop(machine, part.unit)
+    machine.outcome.add_unit(part.unit, enabled=False, active=False)
     if erase and part is SERVER:
         check = partial(_refuse_running_server, machine, settings.data_dir)
         machine.steps.append((f"check that no server uses {settings.data_dir}", check))
     for path in (each for each in _owned(machine, part) if each not in kept):
         but = [machine.at(each) for each in kept if PurePath(each).parent == PurePath(path)]
         step = f"delete the files of caserver in {path}" if but else f"delete {path}"
-        machine.steps.append((step, partial(_delete, machine.at(path), but)))
+        gone = (
+            [f"{path}/{each.name}" for each in sorted(machine.at(path).glob("*")) if each not in but] if but else [path]
+        )
+        machine.plan(step, partial(_delete, machine.at(path), but), machine.outcome.removed, *gone)
     return kept
 
 
 def _tidy(machine: Machine, parts: Sequence[Part]) -> None:
     for part in parts if machine.has_systemd() else ():
         machine.execute(["systemctl", "reset-failed", part.unit])  # fails if systemd has forgotten the unit
-    for each in map(machine.at, (places.SETTINGS, places.RUNTIME)):
+    for path in (places.SETTINGS, places.RUNTIME):
+        each = machine.at(path)
         if each.is_dir() and not each.is_symlink() and not os.path.ismount(each) and not any(each.iterdir()):
             each.rmdir()
+            machine.outcome.removed.append(path)
 
 
 def _own_files(machine: Machine) -> dict[str, str]:
@@ -260,29 +268,36 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
     """Stop and remove the server, the workload agent or both. A failed step ends it; it can be repeated."""
     parts = _chosen(machine, names)
     if not parts:
-        say(f"This machine has no {' and no '.join(dict.fromkeys(names or PARTS))} from `caserver install`.")
+        machine.tell(f"This machine has no {' and no '.join(dict.fromkeys(names or PARTS))} from `caserver install`.")
+        machine.conclude()
         return
     machine.require_root()
     kept = {path: why for part in parts for path, why in _plan(machine, part, erase=erase).items()}
-    say("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
+    machine.tell("\n".join(f"Note: {part.farewell(machine)}" for part in parts))
     if erase and SERVER in parts:
-        say("Note: On the last server, -erase ends the CA, unless you have a backup and the cluster secret elsewhere.")
+        machine.tell(
+            "Note: On the last server, -erase ends the CA, unless you have a backup and the cluster secret elsewhere."
+        )
     if machine.has_systemd():
+        is_changed = machine.outcome.is_changed
         machine.command("systemctl", "daemon-reload")
+        machine.outcome.is_changed = is_changed  # every run reloads, in case the former one was interrupted
     machine.take_steps()
     if not machine.dry_run:
         _tidy(machine, parts)
     if kept:
         lines = (f"{path} ({why})" if why else path for path, why in kept.items())
-        say("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *lines]))
+        machine.tell("\n    ".join(["These would stay:" if machine.dry_run else "These stay:", *lines]))
     if not erase and SERVER in parts:
-        say(f"To bring the server back instead: caserver install {places.SETTINGS}")
+        machine.tell(f"To bring the server back instead: caserver install {places.SETTINGS}")
     if not erase:
-        say(f"To delete keys, settings and data, too: {' '.join(['caserver uninstall -erase', *names])}")
+        machine.tell(f"To delete keys, settings and data, too: {' '.join(['caserver uninstall -erase', *names])}")
+    machine.outcome.kept |= kept
+    machine.conclude()
 
 
 def _uninstall(parsed: Parsed, _: Mapping[str, str]) -> None:
-    machine = Machine("caserver", [PROGRAM], parsed.switch("dry-run"), verb="uninstall")
+    machine = Machine("caserver", [PROGRAM], parsed.switch("dry-run"), verb="uninstall", parsed=parsed)
     try:
         uninstall(machine, parsed.arguments, erase=parsed.switch("erase"))
     except OSError as exc:
@@ -301,7 +316,7 @@ COMMANDS = (
         "secret elsewhere. It keeps and names what is yours: other files and directories, links and mounted file systems.\n\n"
         "The program and the user caserver stay. Remove the program in the way that you installed it.",
         example="caserver uninstall -dry-run -erase",
-        flags=options(DRY_RUN, _ERASE),
+        flags=options(DRY_RUN, _ERASE, SETUP_FORMAT),
         run=_uninstall,
     ),
 )

@@ -67,6 +67,12 @@ def has_joined(state_dir: Path) -> bool:
     return _read(state_dir) is not None
 
 
+def was_applied(given: JoinString, state_dir: Path) -> bool:
+    """Whether this host has joined with this string; ClientError if the state directory is closed."""
+    before = _read(state_dir, repair=True)
+    return before is not None and given.host in before.hosts
+
+
 def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM) -> Answer | None:
     """Join with the string in a file; return the answer with the first token, or None if the string was applied before.
 
@@ -80,9 +86,9 @@ def join_with(
     given: JoinString, source: str, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM
 ) -> Answer | None:
     """Like ``join``, for a string that was read already. ``source`` names its origin in errors."""
-    before = _read(state_dir, repair=True)
-    if before is not None and given.host in before.hosts:
+    if was_applied(given, state_dir):
         return None
+    before = _read(state_dir, repair=True)
     _require_all_services(source, given, wanted)
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(wanted.access.client, token=None, https=True, verify=True)

@@ -1,5 +1,7 @@
 """``caserver init`` writes a cluster that runs, or nothing."""
 
+import json
+import shlex
 import shutil
 import stat
 import subprocess
@@ -55,6 +57,51 @@ def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
 
     assert "403" in capsys.readouterr().err
     assert (tmp_path / "ca1/audit.log").read_text()
+
+
+def initialized(capsys, out, *words):
+    """Run init with -format=json; return the document, which must name each new file and have no secret."""
+    before = {each: each.read_bytes() for each in out.rglob("*") if each.is_file()}
+    assert main(["init", "-format=json", f"-out={out}", *words], {}) == 0
+    printed = capsys.readouterr().out
+    found = json.loads(printed)
+    changed = [each for each in out.rglob("*") if each.is_file() and before.get(each) != each.read_bytes()]
+    assert (found["Changed"], found["Directory"], found["Written"]) == (True, str(out), sorted(map(str, changed)))
+    for each in (*out.rglob("cluster_secret"), out / "management.token"):
+        assert each.read_text().strip() not in printed
+    return found
+
+
+def test_json_has_the_servers_and_the_next_commands(tmp_path, capsys):
+    first = initialized(capsys, tmp_path, "-https-port=9501", "ca1=2001:db8::1")
+    added = initialized(capsys, tmp_path, "-add", "ca2=192.0.2.2")
+
+    server = {"Name": "ca1", "Address": "2001:db8::1", "URL": "https://[2001:db8::1]:9501", "Folder": f"{tmp_path}/ca1"}
+    assert (first["Servers"], first["AdminEnv"]) == ([server], f"{tmp_path}/admin.env")
+    assert first["Ports"] == added["Ports"] == {"HTTPS": 9501, "HTTP": 8500, "Server": 8300, "Forward": 8303}
+    assert [each["URL"] for each in added["Servers"]] == ["https://192.0.2.2:9501"]
+    assert added["Next"] == [
+        {"On": "192.0.2.2", "Command": "caserver install ca2"},
+        {"On": "admin shell", "Command": "caserver cluster add ca2 -address=192.0.2.2:8300"},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("word", "command"),
+    [
+        ("ca1=127.0.0.1", "caserver server -config-file={}/ca1/agent.hcl"),
+        ("-kubernetes", "kubectl create -f {}/kubernetes.yaml"),
+    ],
+)
+def test_json_keeps_the_path_of_the_user(word, command, tmp_path, capsys):
+    out = tmp_path / "it's connect ca doctor\x85"
+
+    first = initialized(capsys, out, word)["Next"][0]
+
+    assert (first["On"], shlex.split(first["Command"])) == (
+        "this machine",
+        [each.format(out) for each in command.split()],
+    )
 
 
 def test_each_server_listens_on_the_families_that_its_names_may_have(tmp_path, capsys):

@@ -154,7 +154,9 @@ def test_install_does_not_wait_for_a_server_that_is_not_installed_yet(tmp_path, 
     ports = [f"-{name}-port={port}" for name, port in zip(PORTS, free_ports(4), strict=True)]
     assert main(["init", f"-out={tmp_path}", *ports, "ca1=127.0.0.1"], {}) == 0
 
-    wait_for_cluster(AgentConfig.load([f"{tmp_path}/ca1/agent.hcl"], flags={}, environ={}, hostname="ca1"))
+    config = AgentConfig.load([f"{tmp_path}/ca1/agent.hcl"], flags={}, environ={}, hostname="ca1")
+
+    assert wait_for_cluster(config) is False
 
     assert "does not answer yet" in capsys.readouterr().out
 

@@ -1,6 +1,7 @@
 """``caserver install`` on a directory that stands for a machine, with a model of its users and its systemd."""
 
 import io
+import json
 import re
 import shutil
 import stat
@@ -11,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.cli import VERBS, main
-from caserver.cli.flags import CommandFailed, UsageError
+from caserver.cli.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.install import install_server, install_workload
 from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.uninstall import uninstall
@@ -38,6 +39,7 @@ class System:
         self.root, self.failing, self.program = root, None, "/opt/ca/bin/caserver"
         self.names, self.owners, self.events = {"group": set(), "passwd": {"root"}}, {}, []
         self.is_enabled, self.loaded, self.running, self.version = False, None, None, 247
+        self.parsed = Parsed()  # has the format of the output
         self.state = None  # of the unit, if it is neither active nor inactive
         for each in ("run/systemd/system", "var/lib"):
             (root / each).mkdir(parents=True)
@@ -96,16 +98,23 @@ class System:
         return True
 
     def server(self, folder, dry_run=False, **options):
-        install_server(Machine("caserver", [self.program], dry_run, self.root, self), folder, **options)
+        install_server(
+            Machine("caserver", [self.program], dry_run, self.root, self, parsed=self.parsed), folder, **options
+        )
 
     def workload(self, *words):
         parsed = VERBS["install"].parse(words)
         install_workload(
-            Machine("caserver-workload", [self.program], parsed.switch("dry-run"), self.root, self), parsed
+            Machine("caserver-workload", [self.program], parsed.switch("dry-run"), self.root, self, parsed=self.parsed),
+            parsed,
         )
 
     def uninstall(self, *names, dry_run=False, erase=False):
-        uninstall(Machine("caserver", [PROGRAM], dry_run, self.root, self, verb="uninstall"), names, erase=erase)
+        uninstall(
+            Machine("caserver", [PROGRAM], dry_run, self.root, self, verb="uninstall", parsed=self.parsed),
+            names,
+            erase=erase,
+        )
 
     def write(self, name, text):
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -133,6 +142,14 @@ def folder(tmp_path, capsys):
 def edit(file, old, new):
     assert old in file.read_text()
     file.write_text(file.read_text().replace(old, new))
+
+
+def reported(system, capsys, method, *arguments, **options):
+    """Call a method of ``system`` with -format=json; return the document, which must be all of standard output."""
+    system.parsed = Parsed({"format": "json"})
+    capsys.readouterr()
+    method(*arguments, **options)
+    return json.loads(capsys.readouterr().out)
 
 
 def marker(node, secret):
@@ -165,6 +182,41 @@ def test_a_server_is_installed_once(system, folder, capsys):
 
     assert (system.files(), system.events) == (before, ["start"])
     assert "no file changed" in capsys.readouterr().out
+
+
+def test_json_says_what_the_installation_of_a_server_changes(system, folder, capsys):
+    plan = reported(system, capsys, system.server, folder, dry_run=True)
+    done = reported(system, capsys, system.server, folder, wait=lambda _: True)
+    again = reported(system, capsys, system.server, folder)
+
+    assert [(each["Changed"], each["DryRun"]) for each in (plan, done, again)] == [
+        (True, True),
+        (True, False),
+        (False, False),
+    ]
+    assert (plan["Written"], plan["Commands"]) == (done["Written"], done["Commands"])
+    assert {f"/{each}" for each in (AGENT, SECRET, UNIT)} < set(done["Written"])
+    assert (again["Written"], again["Commands"], done["Commands"][-1]) == ([], [], "systemctl start caserver")
+    assert done["Server"] == {"Name": "ca1", "Address": "192.0.2.1", "URL": "https://192.0.2.1:8501"}
+    assert done["Units"] == [{"Name": "caserver", "Enabled": True, "Active": True, "NeedsRestart": False}]
+    assert (done["ClusterReady"], done["Next"]) == (True, [{"On": "admin shell", "Command": "caserver doctor"}])
+    assert system.text(SECRET).strip() not in json.dumps([plan, done])
+
+    system.program = "/opt/new/caserver"
+    system.write("etc/logrotate.d/caserver", "mine")
+    upgraded = reported(system, capsys, system.server, system.root / "etc/caserver")
+
+    assert (upgraded["Written"], upgraded["Server"]) == ([f"/{UNIT}"], done["Server"])
+    assert upgraded["Kept"] == [{"Path": "/etc/logrotate.d/caserver", "Reason": "edited"}]
+    assert upgraded["Units"][0]["NeedsRestart"]
+    assert upgraded["Next"] == [{"On": "this machine", "Command": "systemctl restart caserver"}]
+
+
+def test_json_says_how_to_start_a_server_later(system, folder, capsys):
+    done = reported(system, capsys, system.server, folder, start=False)
+
+    assert (done["Units"][0]["Active"], done["ClusterReady"]) == (False, None)
+    assert done["Next"] == [{"On": "this machine", "Command": "systemctl enable --now caserver"}]
 
 
 def test_a_dry_run_shows_all_but_secrets(system, folder, capsys):
@@ -346,6 +398,22 @@ def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
 
     system.workload(join_flag(), *words)
     assert system.events == ["start", "restart"]
+
+
+def test_json_says_whether_a_host_joins(system, join_flag, capsys):
+    first, second = join_flag(), join_flag()
+    runs = [(first, "-dry-run"), (first,), (first, "-dry-run"), (first,), (), (second, "-dry-run"), (second,)]
+
+    found = [reported(system, capsys, system.workload, *words, *WEB) for words in runs]
+
+    assert [each["Changed"] for each in found] == [True, True, False, False, False, True, True]
+    assert [each["Joined"] for each in found] == [each["Changed"] for each in found]
+    one, two = (read_join(Path(each.partition("=")[2])) for each in (first, second))
+    assert [each["HostID"] for each in found] == [None, *[one.host] * 5, two.host]
+    assert (found[1]["Service"], found[1]["Directory"], found[1]["Socket"]) == ("web", "/run/caserver/web", None)
+    assert one.reveal() not in json.dumps(found)
+    removal = {"On": "admin shell", "Command": f"caserver hosts delete -id={two.host}"}
+    assert reported(system, capsys, system.uninstall)["Next"] == [removal]
 
 
 def test_the_ca_of_own_certificates_is_copied_for_the_join_and_the_unit(system, admin, join_flag, tmp_path):

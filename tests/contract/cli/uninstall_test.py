@@ -10,7 +10,7 @@ import pytest
 from caserver.cli import main
 from caserver.cli.flags import CommandFailed, UsageError
 from tests.contract.cli import install_test
-from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit, marker
+from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit, marker, reported
 
 admin, folder, join_flag, system = install_test.admin, install_test.folder, install_test.join_flag, install_test.system
 STORED = {
@@ -220,6 +220,33 @@ def test_a_dry_run_names_the_steps_of_the_real_run_and_takes_none(erase, server,
     )
     server.uninstall(erase=erase)
     assert capsys.readouterr().out.lower().splitlines()[: len(planned)] == planned
+
+
+def test_json_says_what_goes_and_what_stays(server, capsys):
+    plan, done, again = (reported(server, capsys, server.uninstall, dry_run=each) for each in (True, False, False))
+
+    assert (plan, done["Changed"]) == ({**done, "DryRun": True}, True)
+    assert (done["Removed"], again["Removed"], again["Changed"]) == (
+        [f"/{UNIT}", "/etc/logrotate.d/caserver"],
+        [],
+        False,
+    )
+    assert {"Path": f"/{SECRET}", "Reason": ""} in done["Kept"]
+    assert done["Units"] == [{"Name": "caserver", "Enabled": False, "Active": False, "NeedsRestart": False}]
+    assert done["Next"] == [{"On": "admin shell", "Command": "caserver cluster remove -id=ca1"}]
+
+    server.write("var/log/caserver/notes", "mine")
+    erased, again = (reported(server, capsys, server.uninstall, erase=True) for _ in range(2))
+
+    assert {f"/{SECRET}", "/etc/caserver", "/var/log/caserver/audit.log"} < set(erased["Removed"])
+    assert erased["Kept"] == again["Kept"] == [{"Path": "/var/log/caserver/notes", "Reason": "your own"}]
+    assert (erased["Changed"], again["Changed"], again["Removed"], again["Next"]) == (True, False, [], [])
+
+
+def test_json_says_that_nothing_is_installed(system, capsys):
+    found = reported(system, capsys, system.uninstall)
+
+    assert (found["Changed"], found["Units"]) == (False, [])
 
 
 def test_a_server_that_does_not_stop_keeps_all_its_files(server):

@@ -7,7 +7,7 @@ import pytest
 from caserver.cli import main
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.keyring import Keyring, decode_secret
-from tests.contract.cli.init_test import contents, loaded
+from tests.contract.cli.init_test import contents, initialized, loaded
 from tests.features.backups.commands_test import CONSULS
 from tests.features.backups.schedule_test import started
 from tests.testkit.processes.cluster import keygen
@@ -42,6 +42,13 @@ def test_the_folders_have_the_backup_the_old_settings_and_the_new_servers(lost, 
     assert {each.stat().st_mode & 0o77 for each in tmp_path.glob("new/*/**/*")} == {0}
     printed = capsys.readouterr()
     assert (lost.trust_domain in printed.out, printed.err) == (True, "")
+
+
+def test_json_names_the_ca_of_the_backup(lost, tmp_path, capsys):
+    capsys.readouterr()  # the log of the lost server
+    found = initialized(capsys, tmp_path / "new", "-restore=backup.snap", "-config-dir=lost/ca1", *SERVERS)
+
+    assert (found["Backup"]["TrustDomain"], found["Datacenter"]) == (lost.trust_domain, "east")
 
 
 @pytest.mark.parametrize("flags", [(), ("-datacenter=east",)])

@@ -17,10 +17,11 @@ from caserver.commands import RENAMED, ROWS, with_short_names
 
 NAMES = [row.name for row in ROWS]
 WITHOUT_JSON = {
-    "runs until it is stopped, and has a log": {"server", "workload", "signer", "ui"},
-    "sets up a machine, and tells a person the next steps": {"init", "install", "uninstall"},
-    "prints a text that is used as it is": {"help", "completion", "keygen"},
-    "prints nothing": {"login", "logout"},
+    "has only a log, also with -once; its setting log_json makes that JSON": {"server", "workload", "signer"},
+    "runs until it is stopped, and prints links for a person to open": {"ui"},
+    "prints a page for people, or a script for a shell": {"help", "completion"},
+    "prints only the secret, which is the whole content of a file": {"keygen"},
+    "prints nothing, as in Consul": {"login", "logout"},
 }
 
 
