@@ -11,6 +11,10 @@ from typing import TextIO
 class OutputFailed(OSError):
     """Standard output cannot be written, as on a full disk."""
 
+    def __str__(self) -> str:
+        """Name the output, because commands such as ``install`` report this error like those of their files."""
+        return f"cannot write the output ({self.strerror})"
+
 
 @contextmanager
 def writing_output() -> Iterator[None]:

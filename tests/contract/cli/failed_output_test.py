@@ -82,7 +82,11 @@ def test_a_watch_ends_at_a_full_disk(capsys):
 
 def test_the_display_of_progress_reports_a_full_disk():
     stream = full_disk()
-    with redirect_stdout(stream), progress.shown_on(stream), pytest.raises(OutputFailed):
+    with (
+        redirect_stdout(stream),
+        progress.shown_on(stream),
+        pytest.raises(OutputFailed, match=r"the output \(No space"),
+    ):
         progress.update("Waiting.")
     with suppress(OSError):  # the line is still in the buffer
         stream.close()
