@@ -26,10 +26,16 @@ class Check(NamedTuple):
 
 def as_documents(checks: Iterable[Check]) -> Any:
     """Return checks as JSON values."""
-    from msgspec import to_builtins  # noqa: PLC0415 - loads slowly
-
-    members = ("Name", "Result", "Remedy", "FailsAt", "IsWarning")
-    return to_builtins([dict(zip(members, each, strict=True)) for each in checks])
+    return [
+        {
+            "Name": each.name,
+            "Result": each.result,
+            "Remedy": each.remedy,
+            "FailsAt": each.fails_at and each.fails_at.isoformat().replace("+00:00", "Z"),
+            "IsWarning": each.is_warning,
+        }
+        for each in checks
+    ]
 
 
 def check_clock(here: datetime, server: datetime) -> Check:

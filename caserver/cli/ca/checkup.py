@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import datetime
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
@@ -42,7 +43,7 @@ def label(check: Check) -> str:
 
 
 class Checkup:
-    """One look at the CA. It keeps the answers that ``check_cluster`` has got; the others stay empty."""
+    """One look at the CA. It keeps the answers that ``check_all`` has got; the others stay empty."""
 
     def __init__(self, api: API) -> None:
         """Read the roots; CommandFailed if no server answers."""
@@ -72,8 +73,21 @@ class Checkup:
             return bundle
         return replace(bundle, cluster_id=str(self.roots.json()["Roots"][0].get("ExternalTrustDomain", "")))
 
-    def check_cluster(self) -> list[Check]:
-        """Return all checks but those of the clock and the chains."""
+    def check_all(self) -> list[Check]:
+        """Return the checks of the whole CA."""
+        cluster = self._check_cluster()
+        return [self.clock, self._check_chains(), *cluster]
+
+    def _check_chains(self) -> Check:
+        """Take the server's check of the chains. If the server is too old or refuses, run the same check here, which is slow."""
+        if found := not self.refusal and self._optional("/v1/connect/ca/chains", stale=""):
+            fails_at = found["FailsAt"] and datetime.fromisoformat(found["FailsAt"])
+            return Check("chains", found["Result"], found["Remedy"], fails_at, found["IsWarning"])
+        from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
+
+        return check_bundle(self.bundle(), self.now)
+
+    def _check_cluster(self) -> list[Check]:
         api = self._api
         problems = health_document(api, "/v1/status/ready")["Degraded"]
         is_led = all(each["Code"] != "NoLeader" for each in problems)

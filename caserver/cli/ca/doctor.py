@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.checkup import Checkup, label
 from caserver.cli.ca.connect_ca import text_of
@@ -30,30 +28,33 @@ _ASKING = 5  # seconds by which a later answer of the server is ahead of the fir
 
 
 def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    from caserver.pki import diagnosis  # noqa: PLC0415 - loads the certificate library, which is slow
-
     _check_flags(parsed)
     api = API(parsed, environ)
     if not (is_released() or any(map(parsed.text, _SUBJECTS))):
         wait_for_first_election(api)
     checkup = Checkup(api)
-    answer, bundle, now, checks = checkup.roots, checkup.bundle(), checkup.now, [checkup.clock]
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
-    if not bundle.roots or not any(map(parsed.text, _SUBJECTS)):
-        checks += [diagnosis.check_bundle(bundle, now), *checkup.check_cluster()]
-    elif parsed.text("tls"):
-        checks += _check_service(parsed, key, _with_distrusted(api, bundle), now)
-    elif parsed.text("cert"):
-        checks += diagnosis.check_certificate(_read(parsed, "cert"), _with_distrusted(api, bundle), now, key=key)
-    else:
-        datacenter = api.get("Error reading the datacenter", "/v1/connect/ca/status")["Datacenter"]
-        csr, domain = _read(parsed, "csr"), bundle.trust_domain
-        domains = tuple(filter(None, answer.headers.get("X-Caserver-Leaf-Domains", "").split(",")))
-        granted = _granted_names(api) if "X-Caserver-Grants" in answer.headers else {}
-        checks += diagnosis.check_csr(
-            csr, trust_domain=domain, datacenter=datacenter, domains=domains, granted=granted, key=key
-        )
-    return _report(parsed, checks, now)
+    if checkup.roots.json()["Roots"] and any(map(parsed.text, _SUBJECTS)):
+        return _report(parsed, [checkup.clock, *_check_subject(parsed, key, api, checkup)], checkup.now)
+    return _report(parsed, checkup.check_all(), checkup.now)
+
+
+def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checkup) -> list[Check]:
+    """Check the service, the certificate or the CSR that the flags name."""
+    from caserver.pki import diagnosis  # noqa: PLC0415 - loads the certificate library, which is slow
+
+    headers, bundle, now = checkup.roots.headers, checkup.bundle(), checkup.now
+    if parsed.text("tls"):
+        return _check_service(parsed, key, _with_distrusted(api, bundle), now)
+    if parsed.text("cert"):
+        return diagnosis.check_certificate(_read(parsed, "cert"), _with_distrusted(api, bundle), now, key=key)
+    datacenter = api.get("Error reading the datacenter", "/v1/connect/ca/status")["Datacenter"]
+    csr, domain = _read(parsed, "csr"), bundle.trust_domain
+    domains = tuple(filter(None, headers.get("X-Caserver-Leaf-Domains", "").split(",")))
+    granted = _granted_names(api) if "X-Caserver-Grants" in headers else {}
+    return diagnosis.check_csr(
+        csr, trust_domain=domain, datacenter=datacenter, domains=domains, granted=granted, key=key
+    )
 
 
 def _granted_names(api: API) -> dict[str, list[str]]:
@@ -74,6 +75,8 @@ def _check_flags(parsed: Parsed) -> None:
 
 def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
     """Mark the roots that ``ready`` reports as distrusted; it needs no token."""
+    from msgspec.structs import replace  # noqa: PLC0415 - as above
+
     problems = health_document(api, "/v1/status/ready")["Degraded"] if len(bundle.roots) > 1 else ()
     reasons = " ".join(each["Reason"] for each in problems if each["Code"] == "RootDistrusted")
     return replace(bundle, distrusted=tuple(root.id for root in bundle.roots if root.id in reasons))

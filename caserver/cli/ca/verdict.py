@@ -30,7 +30,6 @@ _WIDTH, _HEIGHT = 100, 23  # the 24th line has the prompt
 _TITLE, _LABEL = 12, 6  # columns before a fact, and before a problem or the next step
 _LONG = 4  # lines of the first problem, and of the next step
 _NAMED = 3
-_GENERATED = re.compile(r"CN=pri-\w+\.\w+\.ca\.\w+\.consul")  # subject of a root that caserver or Consul has made
 _COMMAND = re.compile(r"(?<=: )caserver [^;,]+|`caserver [^`]+`")
 _TO_KNOW = {
     TOO_OLD: "to check everything, upgrade the servers: caserver help upgrading",
@@ -45,10 +44,9 @@ class Verdict:
     def __init__(self, api: API, status: Any = None) -> None:
         """Ask the servers; CommandFailed if none answers. ``status`` is the answer of ``/v1/connect/ca/status``, if known."""
         self._seen = seen = Checkup(api)
-        checks = [seen.clock, *seen.check_cluster()]
+        checks = seen.check_all()
         self._status = status or self._read(api, "the roots and services", "/v1/connect/ca/status")
         self._partners = self._read(api, "the partners", "/v1/connect/ca/partners")
-        checks += self._check_chains()
         self._is_dev = bool(seen.settings.get("DevMode"))
         expected = "production" if self._is_dev else ""  # the row of the server says that instead
         found = (each for each in checks if each.remedy and each is not seen.refusal and each.name != expected)
@@ -67,17 +65,6 @@ class Verdict:
                 return {"Partners": []}
             self._seen.unread[subject] = str(exc)
             return {}
-
-    def _check_chains(self) -> list[Check]:
-        """Check the chains, unless there is only a generated root. It has no chain, and the check is slow to load."""
-        roots = self._seen.roots.json()["Roots"]
-        if len(roots) == 1 and roots[0]["Active"] and not roots[0]["IntermediateCerts"]:
-            root = next((each for each in self._status.get("Roots", ()) if each["ID"] == roots[0]["ID"]), None)
-            if root and _GENERATED.fullmatch(root["Issuer"]) and self._left(root["NotAfter"]) != "expired":
-                return []
-        from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
-
-        return [check_bundle(self._seen.bundle(), self._seen.now)]
 
     @property
     def word(self) -> str:

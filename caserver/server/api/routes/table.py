@@ -51,6 +51,7 @@ from caserver.server.api.freshness import confirmed
 from caserver.server.api.handlers import (
     agent,
     ca_status,
+    chains,
     connect_ca,
     denials,
     edits,
@@ -262,6 +263,7 @@ ROUTES: tuple[Route, ...] = (
         Parameter("limit", "Services in the answer: 100 by default, 1000 at most.", Count),
     ),
     _report("/v1/connect/ca/holders", holders.get_holders, holders.Holders, *FRESHNESS),
+    _report("/v1/connect/ca/chains", chains.get_chains, chains.ChainCheck, *FRESHNESS),
     _report("/v1/connect/ca/forecast", connect_ca.get_forecast, Forecast, *FRESHNESS),
     _report("/v1/connect/ca/cleanup", connect_ca.get_cleanups, Cleanups),
     _action("/v1/connect/ca/cleanup/forget", connect_ca.forget_cleanup, ca.AbandonCleanup, Success, _CLEANUP),

@@ -116,5 +116,5 @@ def test_a_server_that_names_no_holders_does_not_make_them_healthy(capsys, statu
         main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
 
     shown = capsys.readouterr().out.splitlines()
-    assert server.asked[-1].target == "/v1/connect/ca/holders"
+    assert [each.target for each in server.asked[-2:]] == ["/v1/connect/ca/holders", "/v1/connect/ca/chains?stale="]
     assert [each.partition(":")[0] for each in shown if each[6:].startswith(("holders", "revocation"))] == lines

@@ -72,7 +72,7 @@ def healthy():
                           "Moving": 0, "ReissueSeconds": 0, "Holders": [], "Unattended": [], "Unknown": "",
                           "Revocation": None},
         f"{CA}/status": {"Node": "ca1", "Leader": "ca1", "Services": 2, "DeniedServices": [], "Rotation": None,
-                         "Roots": [root | {"Issuer": "CN=pri-a.consul.ca.b.consul"}],
+                         "Roots": [root],
                          "Backups": {"Enabled": True, "LastAt": None}},
     }  # fmt: skip
 
@@ -166,8 +166,7 @@ def test_status_is_healthy_only_if_it_could_check_everything(server, path, answe
     assert server.run("status")[1].startswith("Healthy") == (verdict == "healthy")
 
 
-def test_status_checks_the_chains_of_a_root_that_caserver_has_not_generated(server):
-    server.answers[f"{CA}/status"]["Roots"][0]["Issuer"] = "CN=Company"
+def test_status_checks_the_chains_itself_if_the_server_is_too_old(server):
     server.answers[f"{CA}/roots"]["Roots"][0]["SigningKeyID"] = "00"
     code, text = server.run("status")
 
@@ -244,6 +243,7 @@ def test_watching_redraws_a_terminal_and_tells_a_pipe_each_change_once(server):
 
 
 def test_status_does_not_load_the_certificate_library(server):
+    server.answers[f"{CA}/chains"] = {"Result": "fine", "Remedy": "", "FailsAt": None, "IsWarning": False}
     code = "import sys; from caserver.cli import main; main(sys.argv[1:], {}); print(*sys.modules, file=sys.stderr)"
     words = [sys.executable, "-c", code, "status", f"-http-addr={server.address}"]
     done = subprocess.run(words, capture_output=True, text=True, check=True)

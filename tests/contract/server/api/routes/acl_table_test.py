@@ -55,6 +55,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("PUT", "/v1/connect/ca/pods/report"): Line("service:write", body={"Cluster": "a"}),
     ("GET", "/v1/connect/ca/status"): Line("operator:read"),
     ("GET", "/v1/connect/ca/leaves"): Line("operator:read"),
+    ("GET", "/v1/connect/ca/chains"): Line("operator:read"),
     ("GET", "/v1/connect/ca/forecast"): Line("operator:read"),
     ("GET", "/v1/connect/ca/cleanup"): Line("operator:read"),
     ("PUT", "/v1/connect/ca/cleanup/forget"): Line("operator:write", "/v1/connect/ca/cleanup/forget?id=1"),
