@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import json
-import os
 import re
+import warnings
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.leaf_output import write_leaf
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
 from caserver.cli.lists import DETAILED, Listing, show_list
-from caserver.cli.out_files import output_file
 from caserver.cli.output import as_json, emit, escaped, format_flag, left, say, server_now, table
 from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.client import Answer
-from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
-from caserver.common.files import DRAFT, read_regular
 from caserver.common.text import pem
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
-from caserver.errors import InvalidConfig
 from caserver.pki.dns_names import is_label
 
 CONFIGURATION = "/v1/connect/ca/configuration"
@@ -114,12 +110,16 @@ def _own_intermediates(root: Any) -> list[str]:
     """Return the certificates below a root. They come before the first cross-signed one, which has the key of the root."""
     if not root.get("IntermediateCerts"):
         return []
-    from caserver.pki.certificates import load_certificate  # noqa: PLC0415 - loads slowly
+    from cryptography import x509  # noqa: PLC0415 - loads slowly
+
+    def key_of(text: str) -> object:
+        with warnings.catch_warnings(action="ignore"):  # about invalid serial numbers
+            return x509.load_pem_x509_certificate(text.encode()).public_key()
 
     try:
-        key = load_certificate(root["RootCert"]).public_key()
-        return list(takewhile(lambda pem: load_certificate(pem).public_key() != key, root["IntermediateCerts"]))
-    except (InvalidConfig, ValueError):
+        key = key_of(root["RootCert"])
+        return list(takewhile(lambda each: key_of(each) != key, root["IntermediateCerts"]))
+    except (ValueError, x509.InvalidVersion):
         return []
 
 
@@ -149,7 +149,7 @@ def _show_leaf(parsed: Parsed, answer: Answer) -> None:
     """Write the certificate and key to files if the flags name any, and print the leaf."""
     document = answer.json()
     certificate, key = _ended(document.get("CertPEM", "")), _ended(document.get("PrivateKeyPEM", ""))
-    _write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
+    write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
     if parsed.text("format") == "pem":
         emit(certificate + key)
     else:
@@ -166,50 +166,6 @@ def _files_text(parsed: Parsed, leaf: Any) -> str:
     name = re.sub(r"[^\w.-]", "_", leaf["Service"])
     flags = f"-cert-out={name}.crt" + (f" -key-out={name}.key" if leaf.get("PrivateKeyPEM") else "")
     return f"No file was written. To save the files, repeat the command with: {flags}{_BY_HAND}"
-
-
-def _write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> None:
-    """Write the named files, or none of them. One name for both gets the certificate and the key."""
-    if not (cert_out or key_out):
-        return
-    from caserver.client.leaf_files import is_leaf_file, may_be_sent_key  # noqa: PLC0415 - loads the certificate library
-
-    if cert_out and key_out and os.path.realpath(cert_out) == os.path.realpath(key_out):
-        cert_out, key = "", certificate + key
-    _protect_key(cert_out)
-    leaves = [certificate]
-    with suppress(OSError):  # the former leaf shows that the former key is its own
-        leaves += [read_regular(Path(cert_out).resolve())] if Path(cert_out).is_file() else []
-    was_sent = False
-    with suppress(OSError):  # now, because the certificate is replaced first
-        was_sent = may_be_sent_key(read_regular(Path(key_out)), Path(cert_out or key_out))
-
-    def is_own_key(data: bytes) -> bool:
-        return is_marked(Path(key_out), data) or (was_sent and is_leaf_file(data, leaves))
-
-    try:
-        with ExitStack() as files:
-            if key_out:
-                file = files.enter_context(output_file(Path(key_out), is_own_key))
-                file.write(key)
-                file.flush()  # a full disk fails before the certificate changes
-            if cert_out:
-                files.enter_context(output_file(Path(cert_out), is_leaf_file, mode=0o644)).write(certificate)
-    except OSError as exc:
-        name = str(exc.filename2 or exc.filename or key_out or cert_out).removesuffix(DRAFT)
-        raise CommandFailed(f"Error writing {name}: {exc.strerror}") from exc
-    if key_out:
-        mark(Path(key_out), key)
-    if cert_out:
-        mark(Path(cert_out), certificate if key else FOR_A_CSR + certificate)
-
-
-def _protect_key(name: str) -> None:
-    """Refuse to write a certificate over a key file. A script may append its key to the certificate, so such a file may go."""
-    with suppress(OSError):  # writing reports it
-        text = read_text(Path(name)) if Path(name).is_file() else ""
-        if "PRIVATE KEY-----" in text and not pem.has_certificate(text):
-            raise CommandFailed(f"-cert-out: {name} holds a private key, which would be lost; name another file")
 
 
 def _leaf_table(document: Any, answer: Answer) -> str:
