@@ -7,7 +7,7 @@ command line of every release can run that spelling. ``with_short_names`` transl
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import NamedTuple
 
@@ -111,7 +111,9 @@ RENAMED: Mapping[str, str] = {row.released: row.name for row in ROWS if row.rele
 
 def with_short_names(text: str) -> str:
     """Return a message with each released spelling of a command replaced by its name."""
-    return spellings().sub(lambda found: f"caserver {names_in_messages()[found[1] or found[2]]}", text)
+    names = names_in_messages()
+    pattern = spellings(each for each in names if each in text)  # the pattern for all takes long to compile
+    return re.sub(pattern, lambda found: f"caserver {names[found[1] or found[2]]}", text)
 
 
 @cache
@@ -129,14 +131,17 @@ def names_in_messages() -> Mapping[str, str]:
     return endings | dict(RENAMED)
 
 
-@cache
-def spellings() -> re.Pattern[str]:
-    """Match a key of ``names_in_messages`` in group 1 or 2. The page uses the pattern, too, so it must be valid JavaScript.
+def spellings(keys: Iterable[str]) -> str:
+    """Return a pattern with these keys of ``names_in_messages`` in group 1 or 2. It is valid JavaScript, too, for the page.
 
     Words that may be ordinary English match only after "caserver" or a backtick.
     """
-    longest_first = sorted(names_in_messages(), key=len, reverse=True)
-    whole = "|".join(each for each in longest_first if each in RENAMED)
-    alone = "|".join(each for each in longest_first if each in RENAMED and each.count(" ") > 1)
-    quoted = "|".join(each for each in longest_first if re.search("[ -]", each))
-    return re.compile(rf"(?<![\w-])(?:caserver ({whole})|({alone}|(?<=`)(?:{quoted})))(?![\w-])")
+    longest_first = sorted(keys, key=len, reverse=True)
+    whole = _one_of(each for each in longest_first if each in RENAMED)
+    alone = _one_of(each for each in longest_first if each in RENAMED and each.count(" ") > 1)
+    quoted = _one_of(each for each in longest_first if re.search("[ -]", each))
+    return rf"(?<![\w-])(?:caserver ({whole})|({alone}|(?<=`)(?:{quoted})))(?![\w-])"
+
+
+def _one_of(texts: Iterable[str]) -> str:
+    return "|".join(texts) or "(?!)"  # without texts, nothing matches
