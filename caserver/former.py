@@ -61,6 +61,12 @@ NAMES = {
     "authority.initialization": _moved("", "server.keys.token_key.", "HMAC_KEY_BYTES"),
     "authority.rotation.former_roots": _moved("", "server.authority.rotation.cross_signers.", "leaving"),
     "authority.upkeep.resealing": _moved("", "server.state.machine.sealing.", "purpose_of"),
+    "cli": {
+        **_moved("", "cli.dispatch.", "EXIT_FAILED EXIT_INTERRUPTED EXIT_NO_COMMAND"),
+        **_moved("", "cli.flags.", "Command CommandFailed UsageError"),
+        "GROUPS": "cli.overview.GROUPS",
+        "VERBS": "cli.verbs.VERBS",
+    },
     "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER"),
     "client.join_string": _moved("", "client.join_file.", "read_join"),
     "client.model.answer": {"Shown": "client.model.answer.RootsAnswer", "read_shown": "client.model.answer.read_roots"},

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import socket
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from caserver.cli import loading
 from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
@@ -233,17 +232,6 @@ def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initializ
         spelled = {fold(key): key for key in connect.ca_config}
         named = [replace(each, field=f"ca_config.{spelled.get(fold(each.field), each.field)}") for each in found]
         raise InvalidConfig(fault_text(in_spelling_of(connect.ca_config, named, formats[configuration.provider])))
-
-
-@contextmanager
-def loading() -> Iterator[None]:
-    """Exempt everything that is loaded in this block from garbage collection: it stays until the process ends."""
-    gc.disable()
-    try:
-        yield
-        gc.freeze()
-    finally:
-        gc.enable()
 
 
 def _agent(parsed: Parsed, environ: Mapping[str, str]) -> int:

@@ -17,8 +17,9 @@ from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
 from caserver.cli.init_report import CA, ENV, TOKEN, conclude_files, report_servers
-from caserver.cli.output import OutputFailed, complain, listed_faults, warn_of_even_servers
+from caserver.cli.output import complain, listed_faults, warn_of_even_servers
 from caserver.cli.results import HERE, SETUP_FORMAT, narrate, next_command
+from caserver.cli.streams import OutputFailed
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable

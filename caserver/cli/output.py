@@ -14,9 +14,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 from caserver.cli.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.flags import Flag, Parsed
 from caserver.cli.progress import write_above
-from caserver.cli.streams import OutputFailed as OutputFailed  # noqa: PLC0414 - for the callers of ``say``
 from caserver.cli.streams import flush
-from caserver.cli.streams import writing_output as writing_output  # noqa: PLC0414
 from caserver.cli.style import is_released, respelled
 from caserver.common.text.quoting import printable, printable_lines
 

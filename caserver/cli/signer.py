@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.cli.agent import loading
+from caserver.cli import loading
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 
 

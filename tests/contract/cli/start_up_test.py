@@ -74,3 +74,10 @@ def test_a_full_disk_below_standard_output_gives_an_error(unbuffered: str) -> No
         done = subprocess.run(command, check=False, stdout=full, stderr=subprocess.PIPE, env=environ, text=True)
 
     assert (done.returncode, done.stderr) == (1, "Cannot write the output: No space left on device\n")
+
+
+def test_a_missing_standard_output_gives_an_error() -> None:
+    command = ["sh", "-c", '"$0" -m caserver version >&-', sys.executable]
+    done = subprocess.run(command, check=False, capture_output=True, text=True)
+
+    assert (done.returncode, done.stderr) == (1, "Cannot write the output: Bad file descriptor\n")

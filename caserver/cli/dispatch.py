@@ -1,0 +1,92 @@
+"""Finds the command, runs it, and turns errors into messages and exit codes.
+
+Exit codes are Consul's: 0 for success, 1 for failure or misuse, 127 for an unknown first word.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+
+from caserver.cli import overview
+from caserver.cli.api import described
+from caserver.cli.causes import for_people
+from caserver.cli.flags import Command, CommandFailed, UsageError
+from caserver.cli.output import complain, listed_faults, say
+from caserver.cli.spiffe_ids import with_names
+from caserver.cli.streams import OutputFailed, flush
+from caserver.cli.style import is_released, styled
+from caserver.cli.verbs import ROW_OF, VERBS, find, subcommands
+from caserver.client import ClientError
+from caserver.errors import InvalidConfig
+
+EXIT_FAILED = 1
+EXIT_NO_COMMAND = 127
+EXIT_INTERRUPTED = 130
+
+
+def run(words: Sequence[str], environ: Mapping[str, str]) -> int:
+    """Run one command, and return its exit code."""
+    if sys.stdout is None:  # closed, as by `>&-`; a write now fails with an ordinary error
+        sys.stdout = os.fdopen(os.open(os.devnull, os.O_RDONLY), "w")
+    try:
+        code = _run(words, environ)
+        flush()  # fails here, not when the interpreter exits
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED
+    except (BrokenPipeError, OutputFailed) as exc:
+        if isinstance(exc, OutputFailed):  # otherwise the reader has seen enough, as with `| head`
+            complain(f"Cannot write the output: {exc.strerror}")
+        # Prevent a second error when the interpreter flushes.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return EXIT_FAILED
+    return code
+
+
+def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
+    if list(words) == ["help", "commands"]:
+        say(overview.all_commands())
+        return 0
+    spelling, arguments = ("version", ()) if words and words[0] in ("-v", "-version", "--version") else find(words)
+    if spelling:
+        row = ROW_OF[spelling]
+        with styled(environ, uses_names=spelling == row.name, is_released=spelling == row.released):
+            return _run_command(VERBS[spelling], arguments, environ)
+    group, rest = overview.group_of(words)
+    if rest and rest[0] in ("-h", "-help", "--help", "help"):
+        say(overview.group_help(group))
+        return 0
+    complain(overview.suggestion(group, "".join(rest[:1])) or overview.group_help(group))
+    return EXIT_FAILED if group else EXIT_NO_COMMAND
+
+
+def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[str, str]) -> int:
+    example = f"\nExample: {command.example}" if command.example and not is_released() else ""
+    usage = f"{command.synopsis}{example}\nOptions: caserver {command.words} -h"
+    if arguments and not arguments[0].startswith("-") and subcommands(command.words) and not command.arguments:
+        word = arguments[0]
+        complain(
+            overview.suggestion(command.words, word)
+            or f"caserver {command.words} takes no argument.\n{usage}\n\n{overview.subcommand_list(command.words)}"
+        )
+        return EXIT_FAILED
+    try:
+        parsed = command.parse(arguments)
+    except UsageError as exc:
+        complain(f"{for_people(str(exc))}\n{usage}" + (f"\nFailed to parse args: {exc}" if is_released() else ""))
+        return EXIT_FAILED
+    if parsed.help_wanted:
+        say(overview.command_help(command.words))
+        return 0
+    try:
+        return command.run(with_names(command, parsed, environ), environ) or 0
+    except UsageError as exc:
+        complain(f"{for_people(str(exc))}\n{usage}")
+    except CommandFailed as exc:
+        complain(for_people(str(exc)))
+    except ClientError as exc:
+        complain(described(exc))
+    except InvalidConfig as exc:
+        complain(listed_faults("The configuration has faults:", exc))
+    return EXIT_FAILED
