@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 import sys
-import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -333,6 +331,8 @@ def _check_path(flag: Flag, value: str) -> None:
 def _unknown(word: str, name: str, known: Mapping[str, Flag]) -> str:
     if content_kind(word.partition("=")[0]):  # PEM begins with a dash
         return f"unexpected argument {_quoted(word)}; give the path of a file, not its content"
+    import difflib  # noqa: PLC0415 - loads slowly, and only a mistake needs it
+
     near = difflib.get_close_matches(name, known, n=1)
     return f"flag provided but not defined: -{name}" + (f" (did you mean -{near[0]}?)" if near else "")
 
@@ -354,6 +354,8 @@ def _flag_help(flag: Flag) -> str:
 
 
 def _wrapped(text: str, *, margin: str = "") -> str:
+    import textwrap  # noqa: PLC0415 - loads slowly, and only help needs it
+
     return "\n\n".join(
         textwrap.fill(each, _WIDTH, initial_indent=margin, subsequent_indent=margin, break_on_hyphens=False)
         for each in text.split("\n\n")

@@ -138,16 +138,7 @@ def _join_token_request(acl: ACL) -> Document:
 
 
 def _create_join_token(acl: ACL) -> None:
-    # Imported here because they load slowly.
-    from msgspec.structs import replace  # noqa: PLC0415
-
-    from caserver.common.join_string import is_server, parse_join  # noqa: PLC0415
-
-    document, servers = _join_token_request(acl), tuple(acl.parsed.texts("server"))
-    if wrong := [each for each in servers if not is_server(each)]:
-        raise CommandFailed(
-            f'Invalid -server "{wrong[0]}": give the host and port of HTTPS, such as ca.example.com:8501'
-        )
+    document, servers = _join_token_request(acl), tuple(map(_checked_server, acl.parsed.texts("server")))
 
     def request() -> Document:
         host: Document = acl.call("Failed to create the join token", "PUT", "join-token", document=document)
@@ -158,7 +149,7 @@ def _create_join_token(acl: ACL) -> None:
                 "Set tls { auto = true } there, or use the JoinToken that this command prints without -out and -server"
             )
         if servers:
-            host["Join"] = replace(parse_join(host["Join"]), servers=servers, fixed=True).reveal()
+            host["Join"] = _with_servers(host["Join"], servers)
             _warn_of_names(servers, {each.lower().rstrip(".") for each in host.get("ServerNames", ())})
         _warn_of_owners(host)
         created.update(host)
@@ -168,6 +159,24 @@ def _create_join_token(acl: ACL) -> None:
     acl.create(request, _host_text if is_released() else _invitation, "Join", "JoinToken")
     if not is_released() and acl.parsed.text("format") != "json":
         complain(_next_steps(created, acl.parsed.text("out")))
+
+
+def _checked_server(address: str) -> str:
+    from caserver.common.join_string import is_server  # noqa: PLC0415 - loads slowly, and only -server needs it
+
+    if not is_server(address):
+        raise CommandFailed(
+            f'Invalid -server "{address}": give the host and port of HTTPS, such as ca.example.com:8501'
+        )
+    return address
+
+
+def _with_servers(join: str, servers: tuple[str, ...]) -> str:
+    from msgspec.structs import replace  # noqa: PLC0415 - as above
+
+    from caserver.common.join_string import parse_join  # noqa: PLC0415
+
+    return replace(parse_join(join), servers=servers, fixed=True).reveal()
 
 
 def _invitation(host: Document, _meta: bool) -> str:  # noqa: FBT001

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable, Mapping, Sequence
 
 from caserver.cli.verbs import ROW_OF, VERBS, subcommands
@@ -134,6 +133,8 @@ def all_commands() -> str:
 
 def suggestion(group: str, word: str) -> str:
     """Return the error for a command of ``group`` that is mistyped or lacks words; empty if it resembles none."""
+    import difflib  # noqa: PLC0415 - loads slowly, and only a mistake needs it
+
     known = subcommands(group) if group else list(ROW_OF)
     first_words = sorted({each.removeprefix(group).split()[0] for each in known})
     deeper = [each for each in sorted({*known, *GROUPS}) if each.startswith(group) and each.endswith(f" {word}")]

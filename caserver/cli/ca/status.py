@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import sys
 from collections.abc import Callable, Mapping
 from datetime import datetime
@@ -128,6 +127,8 @@ def _is_refusal(failure: CommandFailed) -> bool:
 
 def _redraw(shown: str, text: str) -> str:
     """Replace the text that was shown last; return the new one."""
+    import shutil  # noqa: PLC0415 - loads slowly
+
     width, height = shutil.get_terminal_size()
     lines = [line[:width] for line in text.splitlines()][: height - 1]  # a line that wraps could not be replaced
     text, above = "".join(f"{line}\n" for line in lines), shown.count("\n")

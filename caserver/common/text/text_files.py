@@ -68,10 +68,13 @@ def checked_path(given: str | Path, *, any_form: bool = False, within: Path | No
     ``any_form`` is for passwords, PINs and other secrets without a form of their own. A missing file then needs a
     directory: an existing one, or one that is absolute and below the root. A relative path begins at ``within``.
     """
-    path, kind = Path(within or "", given), content_kind(str(given))
+    path = Path(within or "", given)
+    if os.path.lexists(path):
+        return path
+    kind = content_kind(str(given))
     is_placed = path.parent.name and (path.is_absolute() or os.path.isdir(path.parent))  # noqa: PTH112 - never raises
     is_placed = is_placed or str(given).startswith("./")  # which Path drops
-    if (kind or "\n" in str(given).strip() or (any_form and not is_placed)) and not os.path.lexists(path):
+    if kind or "\n" in str(given).strip() or (any_form and not is_placed):
         raise NotAPath(
             f"this looks like {kind}: it is the content, not a file"
             if kind
@@ -218,6 +221,7 @@ def read_authorities(file: Path | None, directory: Path | None) -> list[str]:
     return found
 
 
+@lru_cache(maxsize=4)  # clients read their files for each call
 def _certificates(path: Path, text: str) -> str:
     try:
         found = "".join(forms.certificates_of(parts := forms.sections(text)))

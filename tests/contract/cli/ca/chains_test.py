@@ -1,0 +1,93 @@
+"""The server checks the chains for ``status`` and ``doctor``, and daily commands load no slow library that they can spare."""
+
+import asyncio
+import json
+import sys
+
+import pytest
+from cryptography import x509
+
+from caserver.cli import main
+from caserver.common.text import pem
+from tests.contract.acl_world import MASTER
+from tests.contract.cli.out_files_test import has_attributes
+from tests.features.hosts import commands_test as hosts_test
+from tests.features.hosts.commands_test import address
+from tests.testkit.builders.company import Company
+
+world, run = hosts_test.world, hosts_test.run
+ENDS_WITH_MODULES = "import sys; from caserver.cli import main; main(); print('', *sys.modules, sep='\\n')"
+
+
+async def chains(world, capsys, token):
+    capsys.readouterr()
+    environ = {"CONSUL_HTTP_ADDR": address(world), "CONSUL_HTTP_TOKEN": token}
+    await asyncio.to_thread(main, ["connect", "ca", "doctor", "-format=json"], environ)
+    printed = "{" + capsys.readouterr().out.partition("{\n")[2]  # after the log of the server
+    (found,) = (each for each in json.loads(printed)["Checks"] if each["Name"] == "chains")
+    return found
+
+
+@pytest.mark.parametrize(
+    ("change", "result", "fails"),
+    [
+        ("roots", "services that know the root accept new leaves", False),
+        ("rotate", "services that know any one of the 2 roots accept new leaves", False),
+        ("rotate -force-without-cross-signing", "reject new leaves", True),
+    ],
+)
+async def test_the_server_finds_what_the_command_finds_without_it(world, run, capsys, change, result, fails):
+    await run(change)
+
+    by_server = await chains(world, capsys, MASTER)
+
+    assert by_server == await chains(world, capsys, "")
+    assert by_server["Result"].endswith(result)
+    assert by_server["FailsAt"] == (f"{world.clock.now():%Y-%m-%dT%H:%M:%SZ}" if fails else None)
+    assert (bool(by_server["Remedy"]), by_server["IsWarning"]) == (fails, False)
+
+
+async def test_a_chain_that_only_some_libraries_reject_is_a_warning(world, run, capsys, tmp_path):
+    top = Company.root(world.clock.now())
+    middle = top.below(without=[x509.KeyUsage])
+    csr = pem.only(await run("roots csr"), pem.REQUEST_LABELS, "CSR").pem
+    (tmp_path / "chain").write_text(middle.sign(csr) + middle.pem + top.pem)
+    await run(f"roots install-chain {tmp_path}/chain")
+
+    by_server = await chains(world, capsys, MASTER)
+
+    assert by_server == await chains(world, capsys, "")
+    assert (by_server["IsWarning"], by_server["FailsAt"]) == (True, None)
+
+
+async def loaded(world, directory, words):
+    environ = {"CASERVER_HTTP_ADDR": address(world), "CASERVER_HTTP_TOKEN": MASTER}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable,
+        "-c",
+        ENDS_WITH_MODULES,
+        *words.split(),
+        env=environ,
+        cwd=directory,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    return (await process.communicate())[0].decode()
+
+
+@pytest.mark.parametrize(("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots")])
+async def test_the_checks_of_the_ca_load_no_slow_library_after_a_rotation(world, run, tmp_path, name, shown):
+    await run("rotate")
+
+    text = await loaded(world, tmp_path, name)
+
+    assert shown in text
+    assert not set(text.splitlines()) & {"cryptography", "msgspec", "difflib"}
+
+
+async def test_new_and_marked_files_of_a_leaf_need_no_look_at_their_content(world, tmp_path):
+    for service in ("web", "db") if has_attributes(tmp_path) else ("web",):
+        text = await loaded(world, tmp_path, f"cert {service} -cert-out=leaf.crt -key-out=leaf.key")
+
+        assert "Saved the certificate" in text
+        assert not set(text.splitlines()) & {"caserver.pki.certificates", "msgspec"}
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["leaf.crt", "leaf.key"]
