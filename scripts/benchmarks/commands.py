@@ -19,9 +19,11 @@ from tests.testkit.processes.cluster import LOOPBACK, dies_with_us, free_ports
 from tests.testkit.programs.consul import find_program
 
 CASERVER = str(Path(sys.executable).with_name("caserver"))
+ROTATIONS = 2  # so that the commands meet several roots and cross-signed certificates
 COMMANDS = (
     *("version", "connect ca get-config", "config", "status", "roots", "hosts", "services", "cluster", "partners"),
     *("tokens", "invite -service=web", "cert web", "backup backup.snap", "rotate -dry-run", "doctor"),
+    *("cert web -cert-out=web.crt -key-out=web.key", "connect ca roots"),
 )
 
 
@@ -58,6 +60,8 @@ def run(options: argparse.Namespace) -> None:
             try:
                 ready = f"until {CASERVER} cert web; do sleep 0.2; done"
                 processor_time(["timeout", "60", "sh", "-c", ready], directory, environ)
+                for _ in range(ROTATIONS):
+                    processor_time([CASERVER, "rotate"], directory, environ)
                 _, *rounds = (
                     {title: processor_time(command, directory, environ) for title, command in commands.items()}
                     for _ in range(options.rounds + 1)
@@ -66,4 +70,4 @@ def run(options: argparse.Namespace) -> None:
                 server.terminate()
     for title in commands:
         ratio = statistics.median(each[title] / each["Consul"] for each in rounds)
-        print(f"{title:24}{statistics.median(each[title] for each in rounds):5.0f} ms  {ratio:4.1f} times Consul")
+        print(f"{title:46}{statistics.median(each[title] for each in rounds):5.0f} ms  {ratio:4.1f} times Consul")
