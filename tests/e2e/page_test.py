@@ -89,6 +89,20 @@ def test_the_page_forgets_the_token_at_logout(cluster: Cluster, browser: Browser
         expect(page.get_by_role("button", name="Log in")).to_be_visible()
 
 
+def test_the_headline_claims_no_more_than_the_page_has_checked(cluster: Cluster, browser: Browser) -> None:
+    node = cluster.nodes[1]
+    status = run_cli("status", "-format=json", f"-http-addr={node.url}", f"-token={MANAGEMENT}")
+    assert "does not serve HTTPS" in str(json.loads(status.stdout)["Checks"])  # the page does not check this
+    with opened(browser, node) as page:
+        head = page.locator(".verdict")
+        expect(head).to_contain_text("is due in")
+        expect(head).not_to_contain_text(re.compile("healthy|action"))
+        expect(head.get_by_text("caserver status")).to_be_visible()
+
+        page.get_by_role("button", name="Log out").click()
+        expect(head.get_by_text("This headline covers")).to_be_hidden()
+
+
 def test_services_can_be_searched(cluster: Cluster, browser: Browser) -> None:
     with opened(browser, cluster.nodes[1]) as page:
         services = page.get_by_role("region", name="Services")
@@ -119,7 +133,7 @@ def test_an_unfinished_upgrade_is_a_hint_beside_the_servers(cluster: Cluster, br
         expect(servers).to_contain_text(f"cluster level {HIGHEST_LEVEL}")
         page.route("**/v1/operator/upgrade*", unfinished)
         expect(servers).to_contain_text("The upgrade is not finished.")
-        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is healthy")
+        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is ready")
         page.unroute_all(behavior="wait")
 
 
@@ -192,7 +206,7 @@ def test_a_token_without_the_permission_for_hosts_sees_the_features_in_use(clust
         expect(page.get_by_role("region", name="Hosts")).to_contain_text("needs the permission acl:read")
         expect(page.get_by_role("region", name="Audit")).to_contain_text("Set policy")
         expect(page.get_by_role("region", name="Audit")).not_to_contain_text("look")
-        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is healthy")
+        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is ready")
 
         asked: list[str] = []
         page.on("request", lambda request: asked.append(request.url))
@@ -287,7 +301,7 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
     )
     with opened(browser, node) as page:
         title = page.get_by_role("heading", level=1)
-        expect(title).to_have_text("The CA is healthy")
+        expect(title).to_have_text("The CA is ready")
         with WorkloadAgent(tmp_path, f"-config-file={tmp_path}/w.hcl"):
             expect(title).to_have_text("1 holder fails")
             expect(page.locator("#lead")).to_contain_text("service-39 on host shop-1: its command exec")
@@ -296,7 +310,7 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
             check_accessibility(page)
 
             (tmp_path / "repaired").touch()
-            expect(title).to_have_text("The CA is healthy", timeout=60_000)
+            expect(title).to_have_text("The CA is ready", timeout=60_000)
             expect(page.locator("main")).not_to_contain_text("Correct the command")
             expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 confirmed")
     assert (
@@ -387,8 +401,10 @@ def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, brows
             expect(title).to_have_text("Withdraw the compromised root")
             expect(page.locator("#lead code")).to_have_text(f"caserver roots withdraw {root}")
             node.put(f"/v1/connect/ca/withdraw?root={root}", token=MANAGEMENT).json()
-            expect(title).to_have_text("The CA is healthy")
-            expect(page.locator("main")).not_to_contain_text("No action needed")  # the root must be replaced one day
+            expect(title).to_have_text("The CA is ready")
+            expect(page.locator("main")).not_to_contain_text(
+                "All renewals are automatic"
+            )  # the root must be replaced one day
             node.put("/v1/connect/ca/revoke?service=batch", token=MANAGEMENT).json()
             expect(title).to_have_text("Finish the revocation")
             expect(page.locator("#lead code")).to_have_text("caserver revoke -continue")
@@ -398,7 +414,7 @@ def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster
     leader, follower = cluster.leader(), cluster.followers()[0]
     with opened(browser, follower) as page:
         title = page.get_by_role("heading", level=1)
-        expect(title).to_have_text("The CA is healthy")
+        expect(title).to_have_text("The CA is ready")
 
         assert follower.put(ROTATE, token=MANAGEMENT).status == 200
         expect(title).to_have_text("Rotation in progress")

@@ -17,7 +17,7 @@ import { drawServers } from './servers.js';
 import { drawServices, startServices } from './services.js';
 import { ended } from './session.js';
 import { drawUpcoming } from './upcoming.js';
-import { verdict } from './verdict.js';
+import { isInformed, verdict } from './verdict.js';
 import { MINUTE, respelled, withCode } from './words.js';
 
 // Section: the part of the API that it shows, and its function
@@ -56,6 +56,7 @@ function drawHead() {
   $('title').className = tone;
   patch($('title'), title);
   patch($('lead'), withCode(lead), commands.map((command) => h('code', { class: 'command' }, respelled(command))));
+  $('scope').hidden = !isInformed();
   patch($('announcement'), title);
   patch($('place'), status && `${status.Datacenter}, server ${status.Node}`);
   patch($('connection'), contact().isLost || ended.aborted ? 'Disconnected' : contact().lastAnswer > 0 && 'Live');

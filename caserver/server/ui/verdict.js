@@ -1,4 +1,7 @@
-// One sentence for the whole page: how the CA is, and whether somebody has to act.
+// The headline: the most urgent problem that the page has read from the API.
+//
+// Only `caserver status` calls the CA healthy. It has further checks, such as of chains, settings, tokens and hosts, and the page
+// has no copy of their rules. So a note below the headline says what the headline covers, and names that command.
 
 import { serverTime } from './api.js';
 import { latestRevocation } from './audit.js';
@@ -10,12 +13,17 @@ import { ended } from './session.js';
 import { urgency } from './upcoming.js';
 import { advice, behind, date, plural, relative, respelled } from './words.js';
 
-/** Return [tone, title, explanation, commands]. The first thing that applies wins; nothing is called healthy without evidence. */
+const PARTS = ['status', 'health', 'forecast'];
+
+/** Whether the page has read everything that the note below the headline names. */
+export const isInformed = () => PARTS.every((part) => seen[part]?.data);
+
+/** Return [tone, title, explanation, commands]. The first thing that applies wins. */
 export function verdict() {
   if (ended.aborted) return ['', ...ended.reason];
   const outage = unreachable() ?? unready();
   return revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? holders() ?? degraded()
-    ?? unknown() ?? rotating() ?? partners() ?? healthy();
+    ?? unknown() ?? rotating() ?? partners() ?? calm();
 }
 
 /** Here and in `compromised`, an outage keeps the title, because it prevents the withdrawal. */
@@ -89,9 +97,8 @@ function degraded() {
 
 function unknown() {
   if (needsLogin()) return ['', 'This server is ready', 'Log in to see the cluster and its services.'];
-  const parts = ['status', 'health', 'forecast'];
-  if (parts.every((part) => seen[part]?.data)) return null;
-  const fault = parts.map((part) => seen[part]?.fault).find(Boolean);
+  if (isInformed()) return null;
+  const fault = PARTS.map((part) => seen[part]?.fault).find(Boolean);
   return fault ? ['', 'This server is ready', advice(fault)] : ['', 'Connecting', ''];
 }
 
@@ -113,17 +120,17 @@ function partners() {
   return problem ? ['warn', 'A partner is not up to date', problem] : null;
 }
 
-function healthy() {
+function calm() {
   if (!seen.status.data.Services) return ['', 'Ready for the first service', 'The CA has a root, and every server can issue leaves.'];
-  return ['', 'The CA is healthy', nextAction()];
+  return ['', 'The CA is ready', nextAction()];
 }
 
 function nextAction() {
   if (seen.upgrade?.data?.Hint) return advice(seen.upgrade.data.Hint);
   const next = seen.forecast.data.Events.find(({ Automatic }) => !Automatic);
-  if (!next) return 'No action needed.';
+  if (!next) return 'All renewals are automatic.';
   const due = Date.parse(next.ActAt);
-  return due > serverTime() ? `The next action is due ${relative(due)}.` : advice(next.Action);
+  return due > serverTime() ? `The next renewal by hand is due ${relative(due)}.` : advice(next.Action);
 }
 
 const reasons = (problems) => [...new Set(problems.map(({ Reason }) => advice(Reason)))].join(' ');
