@@ -12,6 +12,7 @@ from caserver.pki.checks import Check
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
 AGENT_PAUSE = 5.0  # seconds that a workload agent waits between two reloads; its own module loads slowly
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
+_PARTNERS_NAMED = 10
 _IN_SECONDS = 180  # longer durations are shown in minutes
 _SEE = "see: caserver connect ca leaves -root=former"
 
@@ -33,8 +34,16 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
         checks.append(
             Check("holders", f"it is unknown who needs an old root: {found['Unknown']}", remedy, is_warning=True)
         )
+    return checks or [Check("holders", _counts(found) + (f", {more} still moving" if more else ""))]
+
+
+def _counts(found: Any) -> str:
+    """Count the holders that are not behind. Partners are named, because no list of hosts or services has them."""
     counts = f"{found['Confirmed']} confirmed, {found['Written']} only written, {found['Unable']} unable to report"
-    return checks or [Check("holders", counts + (f", {more} still moving" if more else ""))]
+    if partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]:
+        unnamed = found["Unable"] - len(partners)
+        counts += f" ({', '.join(partners)}{f' and {unnamed} more' if unnamed else ''})"
+    return counts
 
 
 def check_unattended(found: Any) -> list[Check]:
@@ -63,8 +72,8 @@ def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:
 
     A command waits up to ``pause`` seconds after its last run. Holders that confirm nothing get ``settle`` seconds.
     """
-    waits, is_unconfirmed = found["Revocation"], found["Written"] or found["Unable"] or not found["Confirmed"]
-    step = (pause if found["Confirmed"] else 0) + (settle if is_unconfirmed else 0)
+    waits = found["Revocation"]
+    step = (pause if found["Confirmed"] else 0) + (0 if waits["IsConfirmed"] else settle)
     seconds: int = ceil(waits["FirstStepSeconds"] + 2 * step + waits["PartnerSeconds"])
     return seconds
 

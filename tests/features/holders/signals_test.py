@@ -20,7 +20,7 @@ from tests.contract.acl_world import MASTER, get, put
 from tests.contract.revoking import fleet_of, read
 from tests.contract.world import waiting
 from tests.features.holders.receipts_test import record_leaves
-from tests.features.revocation.api_test import HEADERS, go_below_a_company
+from tests.features.revocation.api_test import HEADERS, go_below_a_company, restore, save
 from tests.testkit.doubles.fakes import settle
 
 STATUS, METRICS = "/v1/connect/ca/status", "/v1/agent/metrics?format=prometheus"
@@ -307,20 +307,54 @@ async def test_a_liar_fills_no_list_and_hides_no_host(fleet):
     assert "web-1" in str(found)
 
 
+WAITS_FOR = {
+    "confirms": "",
+    "writes": "",
+    "cannot report": "holders that cannot report",
+    "serves the bundle": "readers of the bundle endpoint",
+    "is behind": "holders that are behind and do not report",
+    "does not exist": "unknown holders (no reporting holder would remain)",
+    "was restored": "unknown holders (a backup was restored)",
+    "was deleted": "unknown holders (a host or token was deleted)",
+}
+
+
+async def add_other_host(fleet, other):
+    if other in {"cannot report", "is behind"}:
+        await fleet.host("web-2")
+    elif other != "does not exist":
+        await fleet.agent("web-2", confirms=other != "writes", extra={"ServesBundle": other == "serves the bundle"})
+    if other == "is behind":
+        await rotate(fleet)
+        await fleet.pass_time(1)
+    elif other == "was restored":
+        await restore(fleet, await save(fleet))
+    elif other == "was deleted":
+        deleted = await fleet.agent("web-3")
+        deleted.is_running = False
+        read(await fleet.world.fetch("DELETE", f"/v1/acl/host/{deleted.id}", HEADERS))
+
+
 @pytest.mark.quick(cases=1)
-@pytest.mark.parametrize("other", ["confirms", "writes", "cannot report", "serves the bundle"])
+@pytest.mark.parametrize("other", WAITS_FOR)
 async def test_doctor_foresees_the_time_of_a_revocation(fleet, other):
     await fleet.agent("web-1", confirms=other != "writes")
-    if other == "cannot report":
-        await fleet.host("web-2")
-    else:
-        await fleet.agent("web-2", confirms=other != "writes", extra={"ServesBundle": other == "serves the bundle"})
-    foreseen = revocation_seconds(await fleet.survey(), settle=SETTLE, pause=0)  # these agents run no command
+    await add_other_host(fleet, other)
+    found = await fleet.survey()
+    foreseen = revocation_seconds(found, settle=SETTLE, pause=0)  # these agents run no command
     began = fleet.world.clock.monotonic()
 
     assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
 
     assert 0 <= foreseen - int(fleet.world.clock.monotonic() - began) <= SETTLE  # one wait may cover the next
+    assert (found["Revocation"]["WaitsFor"], found["Unable"]) == (WAITS_FOR[other], int(other == "cannot report"))
+
+
+async def test_without_holders_doctor_does_not_say_that_some_cannot_report(run):
+    text = await run("connect ca doctor")
+
+    assert "0 unable to report\n" in text
+    assert "30 s for unknown holders (no reporting holder would remain)" in text
 
 
 async def test_doctor_advises_a_limit_that_makes_a_revocation_fast(fleet, run):
@@ -344,6 +378,12 @@ async def test_doctor_names_a_partner_that_needs_a_file(fleet):
     text = check_revocation(await fleet.survey(), settle=SETTLE, pause=0).result
 
     assert ("30 s for partners" in text, text.endswith("your new files at eu.example")) == (True, True)
+    for _ in range(2):  # the kept survey does not collect the partner
+        assert await checks(fleet) == [
+            ("OK", "0 confirmed, 0 only written, 1 unable to report (partner eu.example)", None)
+        ]
+    await fleet.host("web-1")
+    assert (await checks(fleet))[0][1].endswith("2 unable to report (partner eu.example and 1 more)")
 
 
 async def test_beside_an_older_server_no_holder_counts_as_confirmed():

@@ -41,6 +41,9 @@ class RevocationWaits(Document, frozen=True):
     reissue_seconds: Annotated[int, Meta(description="In which it replaces them.")]
     first_step_seconds: Annotated[int, Meta(description="Until it may shorten the chains.")]
     waits_for: Annotated[str, Meta(description="Why the first step is longer than the reissue.")]
+    is_confirmed: Annotated[
+        bool, Meta(description="Whether programs confirm each step, so that none waits for reloads.")
+    ]
     partner_seconds: Annotated[int, Meta(description="Until partners have confirmed the withdrawal.")]
     file_partners: Annotated[tuple[str, ...], Meta(description="Trust domains that need a new file.")]
     better_limit: Annotated[int, Meta(description="A CSRMaxPerSecond that shortens a slow reissue; otherwise 0.")]
@@ -53,6 +56,7 @@ class RevocationWaits(Document, frozen=True):
             reissue_seconds=found.window,
             first_step_seconds=found.first_step,
             waits_for=found.waits_for,
+            is_confirmed=found.is_confirmed,
             partner_seconds=found.partners,
             file_partners=found.file_partners,
             better_limit=found.better_limit,
@@ -65,6 +69,7 @@ class Holders(Document, frozen=True):
     confirmed: Confirmed
     written: Written
     unable: Unable
+    unable_partners: Annotated[tuple[str, ...], Meta(description="Trust domains of the partners that count as unable.")]
     holders_behind: Count
     moving: Moving
     failing: Failing
@@ -108,6 +113,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         confirmed=evidence.confirmed,
         written=evidence.written,
         unable=evidence.unable,
+        unable_partners=evidence.unable_partners,
         holders_behind=len(evidence.behind),
         moving=evidence.moving,
         failing=len(found.failing),

@@ -159,7 +159,7 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
 def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> list[str]:
     """Say what the holders cannot confirm."""
     evidence = verdict.evidence
-    found = [_UNSEEN] if evidence.has_unseen or not evidence.has_reports else []
+    found = [_UNSEEN] if evidence.has_unseen or not evidence.reporting_hosts else []
     found += [_AT_START]
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += [READERS] if verdict.has_readers else []

@@ -13,7 +13,7 @@ from math import ceil
 from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
-from caserver.server.state.stored.model import CAState, RootID
+from caserver.server.state.stored.model import CAState, RootID, Stolen
 from caserver.server.state.views.evidence import Evidence, Timing, add_partners, weigh
 from caserver.server.state.views.holders import Census
 from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
@@ -63,7 +63,7 @@ def judge(
         polling_time(state),
         POLLED_WITHIN if (census.is_bundle_read if force else has_readers) else 0,
     ]
-    if unknown or evidence.has_unseen or not evidence.has_reports or _may_lack_holders(state, census, going):
+    if unseen_holders(census, evidence, going, state.revocation.stolen if state.revocation else ()):
         waits += [RENEW_WINDOW_MIN, timing.window]
     timer = max(starting, _left(state, max(waits), timing.now))
     left = max(timer, _left(state, timing.window, timing.now) if evidence.behind else 0)
@@ -71,14 +71,23 @@ def judge(
     return Verdict(goal.step, evidence, unknown, left, not (timer or is_held_up), has_readers)
 
 
-def _may_lack_holders(state: CAState, census: Census, going: Sequence[RootID]) -> bool:
-    """Return whether an honest machine may be missing: one whose token was replaced counts as deleted until it calls."""
-    stolen = state.revocation.stolen if state.revocation else ()
+def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], stolen: Sequence[Stolen]) -> str:
+    """Name the holders that get a fixed time because they may show nothing; empty if reports cover all holders.
+
+    An honest machine whose token was replaced counts as deleted until it calls. So only a stolen host is known to be gone.
+    """
     deleted = {account for root_id in going for account in census.deleted_accounts.get(root_id, ())}
-    thieves = {f"host {each.id}" for each in stolen if each.kind == "host"}
-    return any(each.kind == "token" for each in stolen) or bool(
-        deleted - thieves or census.restored.intersection(going)
-    )
+    deleted -= {f"host {each.id}" for each in stolen if each.kind == "host"}
+    is_token_stolen = any(each.kind == "token" for each in stolen)
+    causes = {
+        "holders that cannot report": evidence.has_unseen and evidence.unable,
+        "unknown holders (a backup was restored)": census.restored.intersection(going),
+        "unknown holders (some leaves have no known holder)": census.has_gaps or census.doubt(going),
+        "holders that are behind and do not report": evidence.has_unseen,
+        "unknown holders (a host or token was deleted)": deleted or is_token_stolen,
+        "unknown holders (no reporting holder would remain)": not evidence.reporting_hosts,
+    }
+    return next((holders for holders, applies in causes.items() if applies), "")
 
 
 def _left(state: CAState, seconds: float, now: int) -> int:

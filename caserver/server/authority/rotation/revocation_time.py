@@ -10,8 +10,10 @@ from __future__ import annotations
 from math import ceil
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
+from caserver.server.authority.rotation.revocation_progress import unseen_holders
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.views.evidence import Evidence
@@ -38,6 +40,7 @@ class RevocationTime(Struct, frozen=True):
     window: int  # in which that happens
     first_step: int  # until the chains may be shortened
     waits_for: str  # why that is longer than the window; empty if it is not
+    is_confirmed: bool  # whether programs confirm each step; otherwise the command gives them time for reloads
     partners: int  # until partners have confirmed the withdrawal
     file_partners: tuple[str, ...]  # an operator must give them a new file
     better_limit: int  # a CSRMaxPerSecond that shortens a slow window; 0 if none is needed, or none helps
@@ -45,15 +48,16 @@ class RevocationTime(Struct, frozen=True):
 
 def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: int, now: int) -> RevocationTime | None:
     """Return the waits after the theft of a host; None if a revocation would keep the active root."""
-    active = state.active_root
-    if active is None or active.id not in roots_to_revoke(state, Stolen("host"), now, leave_root=False):
+    active, going = state.active_root, roots_to_revoke(state, Stolen("host"), now, leave_root=False)
+    if active is None or active.id not in going:
         return None
     window, partners = urgent_window(state, leaves), [*filter(may_trust, partners_of(state))]
-    is_blind = evidence.has_unseen or not evidence.has_reports or census.doubt() or census.restored
+    evidence = _without_one_host(evidence)
+    unseen = unseen_holders(census, evidence, going, ())
     waits = {
         "": window,
         "partners": max(polling_time(state), RENEW_WINDOW_MIN if partners else 0),
-        "holders that cannot report": RENEW_WINDOW_MIN if is_blind else 0,
+        **({unseen: RENEW_WINDOW_MIN} if unseen else {}),
         "readers of the bundle endpoint": POLLED_WITHIN if census.is_bundle_read or evidence.serves_bundle else 0,
         "pods, unless you restart them": max([0, *(each.renewed_by - now for each in census.pods)]),
     }
@@ -66,7 +70,18 @@ def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: 
         window=ceil(window),
         first_step=ceil(waits[waits_for]),
         waits_for=waits_for,
+        is_confirmed=_is_confirmed(evidence) and not (partners or census.doubt(going)),
         partners=max(confirming, default=0),
         file_partners=tuple(each.trust_domain for each in partners if each.endpoint.profile == "file"),
         better_limit=min(needed, int(SIGNED_MAX)) if is_limited else 0,
     )
+
+
+def _without_one_host(evidence: Evidence) -> Evidence:
+    """Leave out the stolen host, whose reports no longer count. It matters only if no other holder reports."""
+    stolen = max(evidence.reporting_hosts, default="")
+    return replace(evidence, reporting_hosts=evidence.reporting_hosts - {stolen}) if stolen else evidence
+
+
+def _is_confirmed(evidence: Evidence) -> bool:
+    return bool(evidence.reporting_hosts) and not (evidence.written or evidence.unable or evidence.has_unseen)

@@ -73,6 +73,7 @@ class Evidence(Struct):
     confirmed: int = 0  # a program has the goal in effect
     written: int = 0  # the goal is in files
     unable: int = 0  # they cannot report, and nothing shows that they are behind
+    unable_partners: tuple[str, ...] = ()  # trust domains of the partners among them
     unchecked: int = 0  # of all three kinds: they have files, and their program may have loaded nothing
     findings: list[Finding] = field(default_factory=list)  # callers take turns, so that none displaces the others
     moving: int = 0  # behind, but without a failure and still in time
@@ -82,7 +83,7 @@ class Evidence(Struct):
     cut_off: list[str] = field(default_factory=list)  # holders that an earlier withdrawal has left behind
     taken_over: list[str] = field(default_factory=list)  # holders with an agent that is behind, and has a successor
     unattended: list[str] = field(default_factory=list)  # those of them whose successor is at another place
-    has_reports: bool = False
+    reporting_hosts: set[str] = field(default_factory=set)  # IDs; "" stands for all reporting holders that are no hosts
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
 
@@ -120,6 +121,7 @@ def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing,
         evidence.has_unseen = True  # its hosts report to its own servers
         if (finding := _of_partner(state, partner, goal, timing, delivered)) is None:
             evidence.unable += 1
+            evidence.unable_partners += (partner.trust_domain,)
             continue
         found.append(finding)
         evidence.awaited += 1
@@ -186,7 +188,7 @@ class _Scale:
         if all(map(self._has_only_past_roots, running)):
             self._cut_off(holding)
             return None
-        evidence.has_reports = True
+        evidence.reporting_hosts.add(holding.host_id)
         evidence.serves_bundle |= any(each.serves_bundle for each in running)
         if awaited := self._awaited(running):
             evidence.awaited += 1

@@ -92,7 +92,7 @@ class Census(Struct):
     unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger lacks leaves under it
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
     clones: dict[_Key, str] = field(default_factory=dict)  # service, root ID -> the host that makes it unknown
-    deleted_accounts: dict[str, set[str]] = field(default_factory=dict)  # root ID -> those in ``deleted``
+    deleted_accounts: dict[str, set[str]] = field(default_factory=dict)  # root ID -> deleted holders of its leaves
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
     pod_signers: tuple[str, ...] = ()  # whose calls have set that time
@@ -362,7 +362,9 @@ class _Count:
     def _note_deleted(self, holding: Holding, old: LeafBatch | None) -> None:
         if old is not None:
             self._census.deleted.setdefault(holding.service, {})[holding.name] = old
-            self._census.deleted_accounts.setdefault(old.root_id, set()).add(account_of(holding.holder))
+        if old is not None or holding.reports or holding.leaf.not_after > self._now:
+            root_id = self._active if old is None else old.root_id
+            self._census.deleted_accounts.setdefault(root_id, set()).add(account_of(holding.holder))
 
     def _note_holder(self, holding: Holding, old: LeafBatch | None) -> None:
         census, key, leaf = self._census, (holding.service, holding.holder), holding.leaf
