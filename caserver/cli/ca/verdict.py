@@ -50,10 +50,7 @@ class Verdict:
         self._is_dev = bool(seen.settings.get("DevMode"))
         expected = "production" if self._is_dev else ""  # the row of the server says that instead
         found = (each for each in checks if each.remedy and each is not seen.refusal and each.name != expected)
-        # A revocation can continue only after the other problems are solved.
-        self._findings = sorted(
-            found, key=lambda each: (each.is_warning, each.result.startswith("RevocationUnfinished"))
-        )
+        self._findings = sorted(found, key=_order)
         self._failures = sum(not each.is_warning for each in self._findings)
         self._unread = {"the CA": seen.refusal.result} if seen.refusal else seen.unread
 
@@ -226,6 +223,11 @@ class Verdict:
 
     def _ends(self, instant: str) -> str:
         return "has expired" if (time := self._left(instant)) == "expired" else f"expires in {time}"
+
+
+def _order(check: Check) -> tuple[bool, ...]:
+    """Put causes first. Chains fail while another problem prevents a root, and a revocation waits for all other problems."""
+    return check.is_warning, check.result.startswith("RevocationUnfinished"), check.name == "chains"
 
 
 def _remedy(check: Check) -> str:

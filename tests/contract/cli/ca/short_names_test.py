@@ -182,6 +182,16 @@ def test_status_checks_the_chains_after_a_rotation(server):
     assert "FAIL  chains: " in server.run("status")[1]
 
 
+def test_status_names_the_cause_of_a_missing_root_before_the_chains(server):
+    server.answers[f"{CA}/roots"] = {"ActiveRootID": "", "TrustDomain": "", "Roots": []}
+    server.answers[READY] = degraded("CATrouble")
+
+    found = json.loads(server.run("status", "-format=json")[1])
+
+    assert [each["Name"] for each in found["Checks"]] == ["this server", "chains"]
+    assert "follow the other problems" not in found["Next"]
+
+
 def test_status_checks_the_clock_of_this_machine(server):
     server.answers["Date"] = format_datetime(datetime.now(UTC) + timedelta(hours=1), usegmt=True)
 
