@@ -68,8 +68,11 @@ def mark_token(parsed: Parsed, environ: Mapping[str, str], path: Path, data: byt
 
 
 def _trust_domain(parsed: Parsed, environ: Mapping[str, str]) -> bytes:
+    """CommandFailed before the first root: without a trust domain, a token's mark would be the same as that of a leaf."""
     roots = API(parsed, environ, with_token=False).get("Error reading the roots", "/v1/connect/ca/roots")
-    return str(roots.get("TrustDomain")).encode()
+    if not roots.get("TrustDomain"):
+        raise CommandFailed("The CA has no root yet")
+    return str(roots["TrustDomain"]).encode()
 
 
 def _purpose(token: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,5 +1,6 @@
 """Flags for output replace their own kind of output, and set everything else aside. A real leader answers."""
 
+import json
 import os
 import re
 import uuid
@@ -17,6 +18,7 @@ from tests.contract.acl_world import MASTER, guarded
 from tests.features.backups.api_test import CONSULS
 from tests.features.hosts import commands_test as hosts_test
 from tests.testkit.builders import mesh
+from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.doubles.users import believing_to_be
 from tests.testkit.keys import key_pem, private_key
 
@@ -135,6 +137,17 @@ async def test_no_output_replaces_a_root_key_a_secret_or_a_token(run, tmp_path):
             assert kept(tmp_path)[f"{number}.kept-{count}"] == text
 
     assert kept(tmp_path)["crt.kept-1"] == ROOT + ROOT_KEY
+
+
+@pytest.mark.parametrize("flag", ["-cert-out", "-key-out"])
+async def test_no_leaf_replaces_a_token_from_before_the_first_root(run, tmp_path, flag):
+    with scripted_server() as server:
+        server.answers(json.dumps({"AccessorID": "a", "SecretID": MASTER, "TrustDomain": ""}))  # also as the roots
+        await run(f"acl bootstrap -format=json -out={tmp_path}/token -http-addr={server.address}")
+
+    await run(f"cert web {flag}={tmp_path}/token")
+
+    assert kept(tmp_path) == {"token.kept-1": f"{MASTER}\n"}
 
 
 @pytest.mark.parametrize("command", ["snapshot save ", f"{TOKEN} -out="])
