@@ -15,6 +15,7 @@ from pathlib import Path
 from caserver.cli.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.output import emit, table
 from caserver.cli.overview import GROUPS, command_help, group_help
+from caserver.cli.streams import writing_output
 from caserver.cli.verbs import ROW_OF
 from caserver.common.text.fields import nearest
 
@@ -169,7 +170,8 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     markdown = _markdown(page)
     width = min(WIDTH_MAX, shutil.get_terminal_size().columns)
     # A pager is started only in a terminal; elsewhere the text is printed without overstriking.
-    pydoc.pager(render(markdown, width))
+    with writing_output():
+        pydoc.pager(render(markdown, width))
     return 0
 
 

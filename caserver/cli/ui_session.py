@@ -15,14 +15,13 @@ import signal
 import socket
 import stat
 import subprocess
-import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from caserver.cli.api import API
-from caserver.cli.output import complain, say
+from caserver.cli.output import complain, say_now
 from caserver.cli.ui_gateway import ADDRESS, LINK_LIFETIME, Gateway
 from caserver.common.environment import SystemClock, SystemEntropy
 
@@ -85,7 +84,7 @@ class _Session:
             ssh = _ssh_command(self._gateway.port, self._environ)
             lines.append(f"If your browser is on another machine, first run this command there:\n\n    {ssh}\n")
         lines.append("Press Enter for a new link, or Ctrl-C to end." if os.isatty(0) else "Press Ctrl-C to end.")
-        _tell("\n".join(lines))
+        say_now("\n".join(lines))
 
     def _open(self, link: str) -> bool:
         """Start the browser; return whether that was possible."""
@@ -113,17 +112,12 @@ class _Session:
     def _opened(self) -> None:
         self._remove_redirect()
         with suppress(OSError):  # a script may have read only the link
-            _tell("A browser has opened the link.")
+            say_now("A browser has opened the link.")
 
     def _remove_redirect(self) -> None:
         if self._redirect is not None:
             self._redirect.unlink(missing_ok=True)
         self._redirect = None
-
-
-def _tell(text: str) -> None:
-    say(text)
-    sys.stdout.flush()
 
 
 def _browser(environ: Mapping[str, str]) -> list[str]:

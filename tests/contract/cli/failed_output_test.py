@@ -3,6 +3,8 @@
 import json
 import os
 import re
+import subprocess
+import sys
 from contextlib import redirect_stdout, suppress
 from pathlib import Path
 
@@ -80,6 +82,15 @@ def test_a_watch_ends_at_a_full_disk(capsys):
     assert capsys.readouterr().err == "Cannot write the output: No space left on device\n"
 
 
+def test_the_manual_ends_at_a_full_disk():
+    """In a process of its own, because the pager is chosen once."""
+    with full_disk() as stream:
+        command = [sys.executable, "-u", "-m", "caserver", "help"]
+        done = subprocess.run(command, check=False, stdout=stream, stderr=subprocess.PIPE, text=True)
+
+    assert (done.returncode, done.stderr) == (1, "Cannot write the output: No space left on device\n")
+
+
 def test_the_display_of_progress_reports_a_full_disk():
     stream = full_disk()
     with (
@@ -95,6 +106,6 @@ def test_the_display_of_progress_reports_a_full_disk():
 def test_only_one_module_writes_to_standard_output():
     """Elsewhere, a full disk would give a traceback."""
     files = Path(caserver.cli.__file__).parent.rglob("*.py")
-    raw = re.compile(r"(?<!writing_output\(\):\n {12})(sys\.stdout|(?<!\w)stream)\.(write|flush)\(|\bprint\(")
+    raw = re.compile(r"(sys\.stdout|(?<!\w)stream)\.(write|flush)\(|\bprint\(")
 
-    assert {each.stem for each in files if raw.search(each.read_text())} <= {"streams", "ui_session"}
+    assert {each.stem for each in files if raw.search(each.read_text())} <= {"streams"}
