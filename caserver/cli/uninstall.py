@@ -254,6 +254,7 @@ def _tidy(machine: Machine, parts: Sequence[Part]) -> None:
         if each.is_dir() and not each.is_symlink() and not os.path.ismount(each) and not any(each.iterdir()):
             each.rmdir()
             machine.outcome.removed.append(path)
+            machine.outcome.is_changed = True
 
 
 def _own_files(machine: Machine) -> dict[str, str]:

@@ -243,6 +243,16 @@ def test_json_says_what_goes_and_what_stays(server, capsys):
     assert (erased["Changed"], again["Changed"], again["Removed"], again["Next"]) == (True, False, [], [])
 
 
+def test_json_counts_an_emptied_directory_as_a_change(server, capsys):
+    server.write("var/log/caserver/notes", "mine")
+    server.uninstall(erase=True)
+    (server.root / "etc/caserver").mkdir()
+
+    found = reported(server, capsys, server.uninstall, erase=True)
+
+    assert (found["Changed"], found["Removed"]) == (True, ["/etc/caserver"])
+
+
 def test_json_says_that_nothing_is_installed(system, capsys):
     found = reported(system, capsys, system.uninstall)
 
