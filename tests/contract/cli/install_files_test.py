@@ -1,9 +1,14 @@
 """``install`` extends existing files and the unit. It and ``uninstall`` keep the operator's files."""
 
 import asyncio
+import json
 import os
 import re
+import ssl
+import threading
 from contextlib import nullcontext
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -13,8 +18,11 @@ from caserver.cli import main
 from caserver.cli.flags import CommandFailed
 from caserver.cli.install_wait import _reasons, wait_for_cluster
 from caserver.client import ClientSettings
+from caserver.common.environment import SystemEntropy
 from caserver.common.settings.document import read
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.contract.acl_world import guarded
 from tests.contract.cli import uninstall_test
 from tests.contract.cli.init_test import PORTS
@@ -159,6 +167,30 @@ def test_install_does_not_wait_for_a_server_that_is_not_installed_yet(tmp_path, 
     assert wait_for_cluster(config) is False
 
     assert "does not answer yet" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("codes", [[], ["NoLeader"]])
+def test_install_calls_only_a_cluster_with_a_leader_ready(tmp_path, capsys, codes):
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps({"Degraded": [{"Code": each, "Reason": "why"} for each in codes]}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        assert main(["init", f"-out={tmp_path}", f"-https-port={server.server_port}", "ca1=127.0.0.1"], {}) == 0
+        config = AgentConfig.load([f"{tmp_path}/ca1/agent.hcl"], flags={}, environ={}, hostname="ca1")
+        ca = HttpsCA(Keyring([decode_secret(config.cluster_secrets[0].reveal())]))
+        certificate, key = ca.issue(["127.0.0.1"], datetime.now(UTC), SystemEntropy())
+        (tmp_path / "pem").write_text(certificate + key.reveal())
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tmp_path / "pem")
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+
+        assert wait_for_cluster(config, seconds=0) is (not codes)
+
+    assert ("not ready after 0 s: why" in capsys.readouterr().err) == bool(codes)
 
 
 async def test_install_sees_that_a_server_has_no_leader_yet():

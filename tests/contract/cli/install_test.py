@@ -212,6 +212,15 @@ def test_json_says_what_the_installation_of_a_server_changes(system, folder, cap
     assert upgraded["Next"] == [{"On": "this machine", "Command": "systemctl restart caserver"}]
 
 
+@pytest.mark.skipif(Path("/etc/caserver").exists(), reason="the plan would depend on the installed server")
+def test_the_commands_print_only_json(folder, capsys):
+    for words, is_changed in ((["install", str(folder)], True), (["uninstall"], False)):
+        capsys.readouterr()
+
+        assert main([words[0], "-dry-run", "-format=json", *words[1:]], {}) == 0
+        assert json.loads(capsys.readouterr().out)["Changed"] == is_changed
+
+
 def test_json_says_how_to_start_a_server_later(system, folder, capsys):
     done = reported(system, capsys, system.server, folder, start=False)
 

@@ -139,6 +139,14 @@ async def test_no_output_replaces_a_root_key_a_secret_or_a_token(run, tmp_path):
     assert kept(tmp_path)["crt.kept-1"] == ROOT + ROOT_KEY
 
 
+async def test_no_certificate_replaces_the_key_that_the_command_has_written(run, tmp_path):
+    await run(f"cert web -key-out={tmp_path}/key")
+    before = (tmp_path / "key").read_text()
+
+    assert "holds a private key, which would be lost" in await run(f"cert web -cert-out={tmp_path}/key", 1)
+    assert (tmp_path / "key").read_text() == before
+
+
 @pytest.mark.parametrize("flag", ["-cert-out", "-key-out"])
 async def test_no_leaf_replaces_a_token_from_before_the_first_root(run, tmp_path, flag):
     with scripted_server() as server:

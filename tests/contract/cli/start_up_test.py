@@ -45,6 +45,14 @@ def test_a_daily_command_over_https_loads_no_slow_library_and_no_other_command(n
     assert not loaded & {*HEAVY, "asyncio", "msgspec", "caserver.cli.init", "caserver.cli.agent"}
 
 
+def test_garbage_is_collected_again_after_the_loading() -> None:
+    code = "import gc; from caserver.cli import main; main(); print(gc.isenabled())"
+
+    done = subprocess.run([sys.executable, "-c", code, "version"], capture_output=True, text=True, check=True)
+
+    assert done.stdout.endswith("\nTrue\n")
+
+
 def test_a_single_server_loads_no_library_for_peers_vault_or_clients() -> None:
     code = "import sys, caserver.cli; from caserver.server.daemon import daemon; print(*sys.modules)"
 

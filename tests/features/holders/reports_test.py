@@ -5,9 +5,12 @@ import pytest_asyncio
 
 from caserver.cli.ca.follow import follow, is_done
 from caserver.pki.effect_report import HEADER, SERVICES_MAX, Obstacle
+from caserver.server.authority.rotation.revocation_progress import unseen_holders
 from caserver.server.internode.releases import Release
 from caserver.server.node.report_table import BURST
 from caserver.server.state.stored.commands import BeginRevocation
+from caserver.server.state.views.evidence import Evidence
+from caserver.server.state.views.holders import Census
 from caserver.server.state.views.reasons import WORDS, Reason
 from tests.contract.acl_world import get, made_token, put
 from tests.contract.revoking import REPORT, Agent, fleet_of, new_key, read
@@ -385,6 +388,18 @@ async def test_the_holders_of_a_backup_are_known_in_a_new_cluster(fleet, is_stop
         assert (named(report), report["Unknown"]) == ([("host web-2", "Silent")] * is_stopped, "")
         assert (bool(report["RootIDs"]), agent.accepts(thief.leaf)) == (is_stopped, is_stopped)
         assert "after the restored backup" in " ".join(report["Warnings"])
+
+
+@pytest.mark.parametrize(
+    ("census", "waits"),
+    [
+        (Census(unlisted={"old": "the ledger is full"}), True),
+        (Census(has_gaps=True), True),
+        (Census(unlisted={"other": "the ledger is full"}), False),
+    ],
+)
+def test_holders_that_the_ledger_lacks_get_the_fixed_time_although_all_others_report(census, waits):
+    assert bool(unseen_holders(census, Evidence(reporting_hosts={"web-2"}), ["old"], ())) == waits
 
 
 async def test_holders_from_after_the_backup_get_the_routine_window(fleet):
