@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from ipaddress import ip_address
+from itertools import takewhile
 
 from cryptography import x509
 from msgspec import Struct, field
@@ -20,6 +21,7 @@ from caserver.common.text.pem import NO_PEM
 from caserver.common.text.quoting import last_argument
 from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
+from caserver.pki.carried_path import certifies, in_one_path
 from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
 from caserver.pki.checks import SKEW_MAX, Check, check_clock, check_service_names  # noqa: F401 - releases had all here
@@ -100,18 +102,57 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     former = accepting if len(chain) < CROSS_SIGNED_MAX else []
     passed = [each for root in former for each in bundle.accepting(root.chain(now), (), now)]
     refusing = [root for root in bundle.roots if root not in (*accepting, *passed) and unexpired([root.pem], now)]
-    if refusing:
-        problem = f"services that know only {' or '.join(map(str, refusing))} reject new leaves"
-        if all(root.create_index > active.create_index for root in refusing):  # their bundles have the active root
-            return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
-        return Check("chains", problem, _FETCH_ROOTS, now)
+    sure = _within_overlap(bundle, issuers, chain, now)
+    on_path = _on_carried_path(bundle, active, issuers, now)
+    if refusing := refusing + [root for root in sure if root not in on_path]:
+        return _refusal_check(refusing, active, now)
     for root in accepting:
         if fault := refusal(issuers, chain, [load_certificate(root.pem)], bundle.trust_domain):
             return _strict_check("chains", root, fault, now)
-    return _check_new_chains(bundle, active, issuers, now)
+    return _check_new_chains(bundle, active, issuers, now) or _acceptance_check(sure, bundle)
 
 
-def _check_new_chains(bundle: TrustBundle, active: Root, issuers: list[x509.Certificate], now: datetime) -> Check:
+def _acceptance_check(sure: list[Root], bundle: TrustBundle) -> Check:
+    known = "the root" if len(sure) == 1 else f"any one of the {len(sure)} roots"
+    if 0 < len(sure) < len(bundle.roots):
+        known = " or ".join(map(str, sure))
+    return Check("chains", f"services that know {known} accept new leaves")
+
+
+def _refusal_check(refusing: list[Root], active: Root, now: datetime) -> Check:
+    problem = f"services that know only {' or '.join(map(str, refusing))} reject new leaves"
+    if all(root.create_index > active.create_index for root in refusing):  # their bundles have the active root
+        return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
+    return Check("chains", problem, _FETCH_ROOTS, now)
+
+
+def _within_overlap(
+    bundle: TrustBundle, issuers: list[x509.Certificate], chain: list[x509.Certificate], now: datetime
+) -> list[Root]:
+    """Return the roots that the chain reaches without cross-signed certificates whose overlap may have ended."""
+    roots = [load_certificate(root.pem) for root in bundle.roots]
+    recent = [
+        each
+        for each in chain
+        if now - each.not_valid_before_utc < OVERLAP_MIN or not any(same_authority(each, root) for root in roots)
+    ]
+    return bundle.accepting([each for each in issuers if each in (*recent, *roots)], recent, now)
+
+
+def _on_carried_path(bundle: TrustBundle, active: Root, issuers: list[x509.Certificate], now: datetime) -> list[Root]:
+    """Return the roots that a new leaf reaches. After a return to a former root, it carries only one branch of the chain."""
+    offered = unexpired(active.intermediates or (), now)
+    own = list(takewhile(lambda pem: not certifies(pem, active.pem), offered))
+    listed = [root.pem for root in sorted(bundle.roots, key=lambda each: each.create_index)]
+    carried = [load_certificate(pem) for pem in (*own, *in_one_path(active.pem, offered[len(own) :], listed))]
+    return bundle.accepting(
+        [each for each in issuers if each in (*carried, load_certificate(active.pem))], carried, now
+    )
+
+
+def _check_new_chains(
+    bundle: TrustBundle, active: Root, issuers: list[x509.Certificate], now: datetime
+) -> Check | None:
     """Apply the rules for whole chains to the intermediates of the active root."""
     chain, roots = active.chain(now), [load_certificate(root.pem) for root in bundle.roots]
     path = one_path([issuers[0], *chain], roots, chain) if issuers else ()
@@ -119,18 +160,7 @@ def _check_new_chains(bundle: TrustBundle, active: Root, issuers: list[x509.Cert
         if any(leads_to(below, each) for below in path) and not one_path([each, *chain], roots, ()):
             problem = f"{_WHOLE} reject new leaves: {order_fault([each], roots, now)}"
             return Check("chains", problem, "upgrade the servers, and let the services get new leaves", now)
-    if warning := _library_check("chains", [each for each in path if each in chain], roots, ()):
-        return warning
-    recent = [
-        each
-        for each in chain
-        if now - each.not_valid_before_utc < OVERLAP_MIN or not any(same_authority(each, root) for root in roots)
-    ]
-    sure = bundle.accepting([each for each in issuers if each in (*recent, *roots)], recent, now)
-    known = "the root" if len(sure) == 1 else f"any one of the {len(sure)} roots"
-    if 0 < len(sure) < len(roots):
-        known = " or ".join(map(str, sure))
-    return Check("chains", f"services that know {known} accept new leaves")
+    return _library_check("chains", [each for each in path if each in chain], roots, ())
 
 
 def _library_check(

@@ -18,8 +18,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from caserver.pki.certificates import describe, load_certificate, read_all
-from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority
+from caserver.pki.carried_path import certifies, in_one_path, signed_by
+from caserver.pki.certificates import describe, read_all
+from caserver.pki.chain import OVERLAP_MIN
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.stored.model import HOUR, CARoot, CAState
 from caserver.server.state.views.held_keys import key_of, spent_keys
@@ -50,10 +51,10 @@ def offered(state: CAState, root: CARoot) -> tuple[str, ...]:
     useful = [
         pem
         for pem in reached
-        if any(_signed_by(pem, each) or (_certifies(pem, each) and _signed_by(pem, root.pem)) for each in others)
+        if any(signed_by(pem, each) or (certifies(pem, each) and signed_by(pem, root.pem)) for each in others)
     ]
     for above in useful:  # grows
-        useful += [pem for pem in reached if pem not in useful and _signed_by(pem, above)]
+        useful += [pem for pem in reached if pem not in useful and signed_by(pem, above)]
     # After a return to an external root, its intermediate is stored twice: it also follows the link of the other root.
     return tuple(pem for pem in dict.fromkeys(root.intermediates) if pem in useful or pem not in links)
 
@@ -61,27 +62,6 @@ def offered(state: CAState, root: CARoot) -> tuple[str, ...]:
 def oldest_first(roots: Sequence[CARoot]) -> list[str]:
     """Return the certificates of roots in the order in which they entered the trust bundle."""
     return [each.pem for each in sorted(roots, key=lambda each: (each.create_index, each.epoch))]
-
-
-def in_one_path(start: str, links: Sequence[str], listed: Sequence[str], *, came_from: str = "") -> tuple[str, ...]:
-    """Return the links that form one path from a CA through as many ``listed`` roots (oldest first) as it can.
-
-    After a return to a former root, the links may branch. Like OpenSSL, this takes the first one that fits. They also run
-    in a circle. It is followed to a further root, or to an older one: more trust bundles have that end of the chain.
-    ``came_from`` is the root whose link has led to ``start``.
-    """
-    path, length, unused, missing = list[str](), 0, list(dict.fromkeys(links)), set(listed) - {start, came_from}
-    end = listed.index(start) if start in listed else 0
-    step = next((pem for pem in unused if _certifies(pem, start)), None)
-    while step is not None:
-        unused.remove(step)
-        circle = next((at for at in range(length, len(path)) if _certifies(path[at], step)), len(path))
-        path[circle:] = [step]
-        issuers = [pem for pem in listed if _signed_by(step, pem)]
-        if issuers and (missing.intersection(issuers) or listed.index(issuers[0]) < end):
-            length, end, missing = len(path), listed.index(issuers[0]), missing.difference(issuers)
-        step = next((pem for pem in unused if _signed_by(path[-1], pem)), None)
-    return tuple(path[:length])
 
 
 class NewChains:
@@ -123,7 +103,7 @@ def anchors_until(state: CAState, anchor: CARoot) -> int:
         if root.rotated_out_at is not None:  # after a restore, the state lacks some leaves
             last_leaf = max(root.leaf_not_after_max, root.rotated_out_at + root.leaf_ttl_max)
         reached = _valid_until(root.pem, (*lineage(root).links, *dropped))
-        found += [min(ends, last_leaf) for pem, ends in reached.items() if _signed_by(pem, anchor.pem)]
+        found += [min(ends, last_leaf) for pem, ends in reached.items() if signed_by(pem, anchor.pem)]
     return min(max(found), anchor.not_after)
 
 
@@ -166,10 +146,10 @@ def _overlap_of(state: CAState, pem: str) -> int:
 @lru_cache(maxsize=256)
 def _valid_until(root_pem: str, links: tuple[str, ...]) -> Mapping[str, int]:
     """Return the links that a path from the root can have, each with the end of its most durable path."""
-    found = {pem: describe(pem).not_after for pem in links if _certifies(pem, root_pem)}
+    found = {pem: describe(pem).not_after for pem in links if certifies(pem, root_pem)}
     changed = list(found)
     for below in changed:  # grows
-        for pem in (each for each in links if _signed_by(below, each)):
+        for pem in (each for each in links if signed_by(below, each)):
             if (ends := min(found[below], describe(pem).not_after)) > found.get(pem, 0):
                 found[pem] = ends
                 changed.append(pem)
@@ -177,21 +157,11 @@ def _valid_until(root_pem: str, links: tuple[str, ...]) -> Mapping[str, int]:
 
 
 def _is_withdrawn(state: CAState, pem: str) -> bool:
-    if any(_certifies(pem, each.pem) for each in state.roots):
+    if any(certifies(pem, each.pem) for each in state.roots):
         return False
     key, barred = key_of(pem), (each for root in removals_of(state).roots for each in (root.pem, *root.below))
-    return key in spent_keys(state) or any(key_of(each) == key and _certifies(pem, each) for each in barred)
+    return key in spent_keys(state) or any(key_of(each) == key and certifies(pem, each) for each in barred)
 
 
 def _issuers(state: CAState, pem: str) -> list[CARoot]:
-    return [each for each in state.roots if _signed_by(pem, each.pem)]
-
-
-@lru_cache(maxsize=4096)
-def _certifies(pem: str, root_pem: str) -> bool:
-    return same_authority(load_certificate(pem), load_certificate(root_pem))
-
-
-@lru_cache(maxsize=4096)
-def _signed_by(pem: str, issuer_pem: str) -> bool:
-    return leads_to(load_certificate(pem), load_certificate(issuer_pem))
+    return [each for each in state.roots if signed_by(pem, each.pem)]

@@ -342,6 +342,18 @@ async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
             assert why_not(leaf, root.pem, now) is None
 
 
+@pytest.mark.parametrize(("story", "is_warning"), [("rotate force undo", False), ("rotate undo force undo", True)])
+async def test_doctor_names_the_root_on_the_branch_that_no_leaf_carries(mesh: Mesh, story: str, is_warning) -> None:
+    for step in story.split():
+        await mesh.do(step)
+        await mesh.wait(60)
+    bundle, now = json.decode(json.encode(Roots.of(mesh.node.state)), type=TrustBundle), mesh.node.clock.now()
+    leaf, found = await mesh.leaf(), check_bundle(bundle, now)
+
+    (refusing,) = (each for each in bundle.roots if why_not(leaf, each.pem, now))
+    assert (found.result, found.is_warning) == (f"services that know only {refusing} reject new leaves", is_warning)
+
+
 @pytest.mark.parametrize("story", ["rotate undo undo undo", "rotate undo rotate undo", "rotate rotate undo rotate"])
 async def test_after_a_return_the_whole_chain_fits_every_earlier_bundle(mesh: Mesh, story: str) -> None:
     bundles = []
