@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from itertools import accumulate, islice
 from pathlib import Path
 
 from cryptography import x509
@@ -20,6 +21,7 @@ from caserver.pki.certificates import public_key_der, uri_sans
 from caserver.pki.spiffe import parse_service_uri
 
 _SEC1_P256 = "MHcCAQEE"  # how such a key begins in base64
+_CHAIN_MAX = 32  # certificates; more than a leaf ever comes with
 _FAULTS = (ValueError, CaserverError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
 
 
@@ -60,10 +62,28 @@ def may_be_sent_key(data: bytes, certificate: Path) -> bool:
         leaf = read_regular(certificate)
     except OSError:
         leaf = b""
-    if is_marked(certificate, FOR_A_CSR + leaf):
+    if _had_mark(certificate, leaf, FOR_A_CSR):
         return False
-    found = [each for each in _split(data)[0] if "PRIVATE KEY" in each.label]
-    return is_marked(certificate, leaf) or all(each.body.startswith(_SEC1_P256) for each in found)
+    return _had_mark(certificate, leaf) or all(each.body.startswith(_SEC1_P256) for each in _keys(data))
+
+
+def has_no_needed_key(data: bytes, path: Path, copies: Iterable[bytes]) -> bool:
+    """Whether each key that a script has added to the leaf in ``path`` came from the servers, or is in one of ``copies``.
+
+    A key that the operator has generated for a CSR exists nowhere else, and the next leaf for that CSR needs it.
+    """
+    saved = {key.body for each in copies for key in _keys(each)}
+    return _had_mark(path, data) or all(key.body in saved for key in _keys(data))
+
+
+def _had_mark(path: Path, data: bytes, kind: bytes = b"") -> bool:
+    """Whether the mark of a file fits its content, or fitted it before a script added keys, roots or text."""
+    found = (each.pem.encode() for each in _split(data)[0] if each.label in pem.CERTIFICATE_LABELS)
+    return any(is_marked(path, kind + each) for each in (data, *accumulate(islice(found, _CHAIN_MAX))))
+
+
+def _keys(data: bytes) -> list[pem.Block]:
+    return [each for each in _split(data)[0] if "PRIVATE KEY" in each.label]
 
 
 def is_copy(data: bytes, combined: bytes) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -10,7 +11,7 @@ from pathlib import Path
 from caserver.cli.flags import CommandFailed
 from caserver.cli.out_files import output_file
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
-from caserver.common.files import DRAFT, IsOwn, read_regular
+from caserver.common.files import DRAFT, KEPT, IsOwn, read_regular
 from caserver.common.text import pem
 from caserver.common.text.text_files import read_text
 
@@ -54,7 +55,7 @@ def _needs_content_check(name: str, has_mark: IsOwn) -> bool:
 
 def _content_checks(cert_out: str, key_out: str, certificate: bytes) -> tuple[IsOwn, IsOwn]:
     """Return the checks that recognize a former certificate and a former key by their content."""
-    from caserver.client.leaf_files import is_leaf_file, may_be_sent_key  # noqa: PLC0415 - loads slowly
+    from caserver.client.leaf_files import has_no_needed_key, is_leaf_file, may_be_sent_key  # noqa: PLC0415 - slow
 
     leaves = [certificate]
     with suppress(OSError):  # the former leaf shows that the former key is its own
@@ -62,15 +63,22 @@ def _content_checks(cert_out: str, key_out: str, certificate: bytes) -> tuple[Is
     was_sent = False
     with suppress(OSError):  # now, because the certificate is replaced first
         was_sent = may_be_sent_key(read_regular(Path(key_out)), Path(cert_out or key_out))
+    copies = []
+    for name in (key_out, *glob.glob(f"{glob.escape(cert_out)}{KEPT}*")):  # noqa: PTH207 - the name is no pattern
+        with suppress(OSError):
+            copies.append(read_regular(Path(name)))
+
+    def is_own_certificate(data: bytes) -> bool:
+        return is_leaf_file(data) and has_no_needed_key(data, Path(cert_out), copies)
 
     def is_own_key(data: bytes) -> bool:
         return is_marked(Path(key_out), data) or (was_sent and is_leaf_file(data, leaves))
 
-    return is_leaf_file, is_own_key
+    return is_own_certificate, is_own_key
 
 
 def _protect_key(name: str) -> None:
-    """Refuse to write a certificate over a key file. A script may append its key to the certificate, so such a file may go."""
+    """Refuse to write a certificate over a file that has a key and no certificate: the flags are probably swapped."""
     with suppress(OSError):  # writing reports it
         text = read_text(Path(name)) if Path(name).is_file() else ""
         if "PRIVATE KEY-----" in text and not pem.has_certificate(text):

@@ -71,6 +71,42 @@ async def test_the_key_of_a_signed_csr_stays(world, run, tmp_path, form, writer)
         assert kept(tmp_path) == ({"key.pem.kept-1": text} if is_known else {})
 
 
+@pytest.mark.parametrize("form", ["SEC1", "PKCS#8"])
+@pytest.mark.parametrize("command", ["sign {}/csr", "cert web"])
+async def test_your_key_in_the_file_of_a_signed_leaf_stays_once(world, run, tmp_path, form, command):
+    both, own = tmp_path / "both.pem", private_key("ec-256")
+    text = sec1_pem(own) if form == "SEC1" else pkcs8_pem(own).reveal()
+    (tmp_path / "csr").write_text(make_csr(own, f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc/web"))
+
+    for last in (f"sign {tmp_path}/csr", command.format(tmp_path)):
+        await run(f"sign {tmp_path}/csr -cert-out={both}")
+        both.write_text(both.read_text() + text)
+        await run(f"{last} -cert-out={both}")
+        assert [text in each for each in kept(tmp_path).values()] == [True]
+
+
+async def test_your_key_stays_after_a_script_has_appended_it_to_its_signed_leaf(world, run, tmp_path):
+    certificate, key, own = tmp_path / "crt", tmp_path / "key", private_key("ec-256")
+    key.write_text(text := sec1_pem(own))
+    (tmp_path / "csr").write_text(make_csr(own, f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc/web"))
+    await run(f"sign {tmp_path}/csr -cert-out={certificate}")
+    certificate.write_text(certificate.read_text() + text)
+
+    await run(f"cert web -cert-out={certificate} -key-out={key}")
+
+    assert kept(tmp_path) == ({"key.kept-1": text} if has_attributes(tmp_path) else {})
+
+
+async def test_sent_keys_that_a_script_moves_into_the_certificate_do_not_pile_up(run, tmp_path):
+    certificate, key = tmp_path / "crt", tmp_path / "key"
+    for service in ("web", "db", "api"):
+        await run(f"cert {service} -cert-out={certificate} -key-out={key}")
+        certificate.write_text(key.read_text() + certificate.read_text() + ROOT)
+        key.unlink()
+
+    assert len(kept(tmp_path)) == (0 if has_attributes(tmp_path) else 1)
+
+
 async def test_keys_that_a_script_converts_do_not_pile_up(run, tmp_path):
     for service in ("web", "db"):
         await run(f"connect ca leaf -cert-out={tmp_path}/crt -key-out={tmp_path}/key {service}")
