@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import Path
@@ -160,12 +160,8 @@ class ACL:
         self, created: Document, as_text: Callable[[Any, bool], str], *, done: str = "", remedy: str = ""
     ) -> None:
         """Print a new token or join string. If the output fails, say that it exists."""
-        try:
+        with _telling(undelivered(created, remedy)):
             self.show(created, as_text, done=done)
-            flush()
-        except OSError:
-            complain(undelivered(created, remedy))
-            raise
 
     def show_list(self, items: Any, long: Callable[[Any, bool], str], short: Callable[[Any], Listing]) -> None:
         """Print a list; see ``lists.show_list``."""
@@ -194,7 +190,8 @@ class ACL:
                 raise CommandFailed(f"{failure}: {exc.strerror}. Nothing was created") from exc
             self.show_secret(created, as_text, remedy=remedy)
             raise CommandFailed(f"{failure}: {exc.strerror}. Copy the secret from the output") from exc
-        return self.show({name: value for name, value in created.items() if name not in secrets}, as_text)
+        with _telling(f"The new secret is valid, and was saved in {escaped(str(path))}."):
+            return self.show({name: value for name, value in created.items() if name not in secrets}, as_text)
 
     def _may_replace(self, path: Path, created: Document, data: bytes) -> bool:
         """Whether a new token or join string may replace the content of a file."""
@@ -206,6 +203,17 @@ class ACL:
             return bool(parse_join(data.decode())) and len(data.split()) == 1
         except ValueError:
             return False
+
+
+@contextmanager
+def _telling(message: str) -> Iterator[None]:
+    """Print a message to standard error if the output of this block cannot be written."""
+    try:
+        yield
+        flush()
+    except OSError:
+        complain(message)
+        raise
 
 
 def undelivered(created: Document, remedy: str = "") -> str:
@@ -326,7 +334,7 @@ FORMAT = (
 )
 OUT = Flag(
     "out",
-    "Write the secret to this file (mode 0600) instead of printing it. After a failure, the file is unchanged. The command "
+    "Write the secret to this file (mode 0600) instead of printing it. The file is never half written. The command "
     "overwrites a former join string, an invalid token, or a token with the same permissions. It renames any other file "
     "to FILE.kept-1.",
     kind=Kind.WRITE,

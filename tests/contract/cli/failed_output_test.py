@@ -62,6 +62,16 @@ def test_a_secret_that_was_not_printed_is_named(line, answer, remedy, output, ca
     assert ("Cannot write the output: No space left on device" in err) == (output is full_disk)
 
 
+def test_a_secret_that_has_reached_its_file_is_named(tmp_path, capsys):
+    file = tmp_path / "web.join"
+    with full_disk() as stream, redirect_stdout(stream), scripted_server() as server:
+        server.answers(json.dumps(HOST))
+        assert main(["invite", "-service=web", f"-out={file}", f"-http-addr={server.address}"], {}) == 1
+
+    assert file.read_text() == f"{SECRET}\n"
+    assert f"The new secret is valid, and was saved in {file}." in capsys.readouterr().err
+
+
 def test_a_login_names_the_token_that_it_could_not_write(tmp_path, capsys):
     (tmp_path / "jwt").write_text("a.b.c")
     flags = "-method=pods", f"-bearer-token-file={tmp_path}/jwt", "-token-sink-file=/dev/full"
