@@ -73,7 +73,7 @@ def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:
     A command waits up to ``pause`` seconds after its last run. Holders that confirm nothing get ``settle`` seconds.
     """
     waits = found["Revocation"]
-    step = (pause if found["Confirmed"] else 0) + (0 if waits["IsConfirmed"] else settle)
+    step = (pause if found["Confirmed"] or found["Moving"] else 0) + (0 if waits["IsConfirmed"] else settle)
     seconds: int = ceil(waits["FirstStepSeconds"] + 2 * step + waits["PartnerSeconds"])
     return seconds
 
@@ -93,6 +93,8 @@ def check_revocation(found: Any, *, settle: float, pause: float) -> Check:
     text = f"revoke would take about {_duration(seconds)}: {', '.join(parts)}"
     text += f"; it also waits for your new files at {', '.join(waits['FilePartners'])}" if waits["FilePartners"] else ""
     text += "; it also waits for the holders above" if found["Failing"] or found["AtRisk"] else ""
+    if found["Unable"] > len(found.get("UnablePartners", ())):
+        text += "; it also waits until you renew any leaf that was fetched by hand"
     if not waits["BetterLimit"]:
         return Check("revocation", text)
     remedy = f"raise the signing limit: caserver connect ca update CSRMaxPerSecond={waits['BetterLimit']}"

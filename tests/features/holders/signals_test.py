@@ -350,6 +350,26 @@ async def test_doctor_foresees_the_time_of_a_revocation(fleet, other):
     assert (found["Revocation"]["WaitsFor"], found["Unable"]) == (WAITS_FOR[other], int(other == "cannot report"))
 
 
+async def test_doctor_counts_the_reloads_of_agents_that_still_move(fleet):
+    for name in ("web-1", "web-2"):
+        await fleet.agent(name)
+    await rotate(fleet)
+    found = await fleet.survey()
+
+    assert (found["Confirmed"], found["Moving"]) == (0, 2)
+    assert "up to 10 s for reloads" in check_revocation(found, settle=SETTLE, pause=5).result
+
+
+@pytest.mark.parametrize("other", ["confirms", "cannot report"])
+async def test_doctor_says_that_a_revocation_waits_for_a_leaf_that_nothing_may_renew(fleet, other):
+    await fleet.agent("web-1")
+    await add_other_host(fleet, other)
+
+    text = check_revocation(await fleet.survey(), settle=SETTLE, pause=5).result
+
+    assert text.endswith("; it also waits until you renew any leaf that was fetched by hand") == (other != "confirms")
+
+
 async def test_without_holders_doctor_does_not_say_that_some_cannot_report(run):
     text = await run("connect ca doctor")
 
