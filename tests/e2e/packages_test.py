@@ -1,6 +1,7 @@
 """The packages of ``scripts/package``, built without compression, on hosts with systemd."""
 
 import gzip
+import json
 import os
 import re
 import shutil
@@ -252,7 +253,8 @@ def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way
     )
     roots = wait_for("a root", lambda: re.search("(?s)-----BEGIN.*", host.attempt(ROOTS).stdout))[0]
     host.run("caserver acl join-token create -service=web -out=web.join")
-    host.run("caserver install -join-file=web.join -service=web -out=/run/caserver/web")
+    install = "caserver install -join-file=web.join -service=web -out=/run/caserver/web -format=json 2>/dev/null"
+    assert [json.loads(host.run(install))["Changed"] for _ in range(2)] == [True, False]
     pids, stored = host.run(PIDS), host.run(STORED)
 
     host.run(second)
@@ -275,7 +277,8 @@ def test_a_package_is_installed_upgraded_under_running_processes_and_removed(way
     assert host.run(STORED) == stored
     wait_for("the same root", lambda: host.attempt(ROOTS).stdout == roots or None)
 
-    host.run("caserver uninstall -erase server workload")
+    erased = json.loads(host.run("caserver uninstall -erase -format=json server workload 2>/dev/null"))
+    assert (erased["Changed"], erased["Kept"]) == (True, [])
     assert (
         host.run("find /etc /run /var/lib /var/log -name '*caserver*' ! -path '*/dpkg/*'; " + PIDS).split()
         == ["MainPID=0"] * 2
