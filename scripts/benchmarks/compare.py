@@ -38,11 +38,17 @@ import msgspec
 from scripts.benchmarks.chart import draw
 from scripts.benchmarks.commit import processor_seconds
 from scripts.benchmarks.results import PRODUCT, Measurement, Report, summarize, table
-from scripts.benchmarks.targets import PEERS, WORKS, Target, start_caserver, version_of
+from scripts.benchmarks.targets import PEERS, SERVICES, WORKS, Target, start_caserver, version_of
 from scripts.benchmarks.wrk import Failed, Load, measure
 
 CONNECTIONS = [1, 16, 64]
 Cell = tuple[str, int]  # kind of work, connections
+
+
+def _clients(text: str) -> int:
+    if not (text.isdecimal() and 1 <= int(text) <= len(SERVICES)):
+        raise argparse.ArgumentTypeError(f'needs a number from 1 to {len(SERVICES)}, not "{text}"')
+    return int(text)
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
@@ -50,6 +56,8 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument("--rounds", type=int, default=5, help="measurements of each cell (default 5)")
     command.add_argument("--work", choices=WORKS, action="append", help="repeatable; default all")
     command.add_argument("--connections", type=int, nargs="+", default=CONNECTIONS, help="default 1 16 64")
+    usage = f"clients, each with its own token and CSR (default and most: {len(SERVICES)})"
+    command.add_argument("--clients", type=_clients, default=len(SERVICES), metavar="N", help=usage)
     command.add_argument("--without", choices=PEERS, action="append", default=[], help="leave a peer out; repeatable")
     command.add_argument(
         "--package", type=Path, metavar="PROGRAM", help="also measure this caserver of scripts/package"
@@ -63,17 +71,20 @@ def add_options(command: argparse.ArgumentParser) -> None:
 def start(stack: ExitStack, options: argparse.Namespace) -> tuple[list[Target], dict[str, str]]:
     """Start caserver and the installed peers; return them with their versions."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="caserver-bench-")))
-    targets: list[Target] = [stack.enter_context(start_caserver(directory / PRODUCT))]
+    services = SERVICES[: options.clients]
+    targets: list[Target] = [stack.enter_context(start_caserver(directory / PRODUCT, services=services))]
     versions = {PRODUCT: metadata.version(PRODUCT)}
     package, without = options.package, options.without
     if options.names:
-        targets.append(stack.enter_context(start_caserver(directory / "names", names=True)))
+        targets.append(stack.enter_context(start_caserver(directory / "names", services=services, names=True)))
         versions[targets[-1].name] = versions[PRODUCT]
     if options.hsm:
-        targets.append(stack.enter_context(start_caserver(directory / "hsm", hsm=True)))
+        targets.append(stack.enter_context(start_caserver(directory / "hsm", services=services, hsm=True)))
         versions[targets[-1].name] = version_of("softhsm2-util", "--version")
     if package:
-        targets.append(stack.enter_context(start_caserver(directory / "package", package.resolve(strict=True))))
+        targets.append(
+            stack.enter_context(start_caserver(directory / "package", package.resolve(strict=True), services))
+        )
         versions[targets[-1].name] = version_of(str(package))
     for name, peer in PEERS.items():
         program = None if name in without else peer.find()
@@ -81,7 +92,7 @@ def start(stack: ExitStack, options: argparse.Namespace) -> tuple[list[Target], 
             say(f"without {name}" + ("" if name in without else ", which is not installed"))
             continue
         (directory / name).mkdir()
-        targets.append(stack.enter_context(peer.start(directory / name, program)))
+        targets.append(stack.enter_context(peer.start(directory / name, program, services)))
         versions[targets[-1].name] = version_of(program)
     return targets, versions
 

@@ -88,10 +88,10 @@ class Target(Protocol):
 class CSRs:
     """A CSR for each service."""
 
-    def __init__(self, trust_domain: str = TRUST_DOMAIN) -> None:
-        keys = [ec.generate_private_key(ec.SECP256R1()) for _ in SERVICES]
+    def __init__(self, services: Sequence[str], trust_domain: str = TRUST_DOMAIN) -> None:
+        keys = [ec.generate_private_key(ec.SECP256R1()) for _ in services]
         self._public_keys = {public_key_der(key.public_key()) for key in keys}
-        uris = [ServiceID(trust_domain, "dc1", service).uri for service in SERVICES]
+        uris = [ServiceID(trust_domain, "dc1", service).uri for service in services]
         self._texts = list(map(make_csr, keys, uris))
 
     def arguments(self, file: Path, method: str, headers: Iterable[str], body: Callable[[str], object]) -> list[str]:
@@ -131,28 +131,30 @@ def check_names(service: str, pem: str) -> None:
 class Mesh:
     """Three servers with Consul's API and ACLs: caserver or Consul."""
 
-    def __init__(self, name: str, cluster: Cluster, *, signs: bool = False, names: bool = False) -> None:
+    def __init__(
+        self, name: str, cluster: Cluster, services: Sequence[str], *, signs: bool = False, names: bool = False
+    ) -> None:
         self.name = name
         self.cluster = cluster
+        self._services = services
         self._has_names = names
         leader = cluster.leader()
         if names:
             self._grant_names(leader)
         leader.put("/v1/acl/policy", {"Name": "bench", "Rules": NEW_SERVICES}, token=MANAGEMENT).json()
-        self._tokens = {service: self._token(leader, service) for service in SERVICES}
-        self.headers = {"X-Consul-Token": self._tokens[SERVICES[-1]]}
+        self._tokens = {service: self._token(leader, service) for service in services}
+        self.headers = {"X-Consul-Token": self._tokens[services[-1]]}
         for node in cluster:
-            wait_for(f"{node.name} to accept the last token", partial(self._has_leaf, node, SERVICES[-1]))
+            wait_for(f"{node.name} to accept the last token", partial(self._has_leaf, node, services[-1]))
         roots = leader.get(ROOTS).json()
         self._roots = {root["RootCert"] for root in roots["Roots"]}
-        self._csrs = CSRs(roots["TrustDomain"]) if signs else None
+        self._csrs = CSRs(services, roots["TrustDomain"]) if signs else None
 
-    @staticmethod
-    def _grant_names(leader: Node) -> None:
+    def _grant_names(self, leader: Node) -> None:
         config = {"LeafDNSNames": [TEMPLATE], "LeafCommonName": TEMPLATE}
         leader.request("PATCH", CONFIGURATION, {"Config": config}, token=MANAGEMENT).json()
-        for service, grant in GRANTS.items():
-            leader.put(f"/v1/connect/ca/service/{service}", grant, token=MANAGEMENT).json()
+        for service in self._services:
+            leader.put(f"/v1/connect/ca/service/{service}", GRANTS[service], token=MANAGEMENT).json()
 
     @staticmethod
     def _token(leader: Node, service: str) -> str:
@@ -181,10 +183,12 @@ class Mesh:
                     f"{node.url}{LEAF}/new-{next(_numbers)}-", self._check_leaves, self.headers, ["issuing", new]
                 )
             case "cached-leaf":
-                for service in SERVICES:  # new leaves may have displaced them
+                for service in self._services:  # new leaves may have displaced them
                     wait_for(f"the leaf of {service}", partial(self._has_leaf, node, service))
-                cached = write_requests(file, map(partial(Varied, "GET"), SERVICES, headers))
-                return Load(f"{node.url}{LEAF}/", self._check_leaves, self.headers, ["varied", cached], SERVICES[-1])
+                cached = write_requests(file, map(partial(Varied, "GET"), self._services, headers))
+                return Load(
+                    f"{node.url}{LEAF}/", self._check_leaves, self.headers, ["varied", cached], self._services[-1]
+                )
             case "roots":
                 reads = write_requests(file, (Varied("GET", "", each) for each in headers))
                 return Load(node.url + ROOTS, self._check_roots, self.headers, ["varied", reads])
@@ -195,7 +199,7 @@ class Mesh:
                 return Load(f"{node.url}/v1/connect/ca/sign", self._check_signed, _JSON, signing)
             case "jwt" if self._csrs is not None:
                 leader.put(f"{JWT}-issuer", {}, token=MANAGEMENT).json()
-                bodies = (json.dumps({"Service": each, "Audiences": ["db"]}) for each in SERVICES)
+                bodies = (json.dumps({"Service": each, "Audiences": ["db"]}) for each in self._services)
                 tokens = write_requests(file, map(partial(Varied, "PUT", ""), headers, bodies))
                 return Load(node.url + JWT, partial(self._check_tokens, leader), _JSON, ["issuing", tokens])
         return None
@@ -253,7 +257,12 @@ class Signer:
 
 @contextmanager
 def start_caserver(
-    directory: Path, program: Path | None = None, *, names: bool = False, hsm: bool = False
+    directory: Path,
+    program: Path | None = None,
+    services: Sequence[str] = SERVICES,
+    *,
+    names: bool = False,
+    hsm: bool = False,
 ) -> Iterator[Mesh]:
     """Start three durable servers with ACLs and audit trails, without a limit of CSRs. ``program``: of a package."""
     settings = {"performance": {"raft_multiplier": 3}, "log_level": "WARN", "acl": ACL_SETTINGS}
@@ -267,18 +276,18 @@ def start_caserver(
             node.extra = ["-hcl", f'audit {{ file = "{directory}/{node.name}-audit.log" }}']
             node.program = program
         cluster.start_ready()
-        yield Mesh(name, cluster, signs=True, names=names)
+        yield Mesh(name, cluster, services, signs=True, names=names)
 
 
 @contextmanager
-def start_consul(directory: Path, program: str) -> Iterator[Target]:
+def start_consul(directory: Path, program: str, services: Sequence[str]) -> Iterator[Target]:
     """Start three servers on disk with ACLs."""
     with ConsulCluster(directory, program).start_ready() as cluster:
-        yield Mesh("Consul", cluster)
+        yield Mesh("Consul", cluster, services)
 
 
 @contextmanager
-def start_openbao(directory: Path, _program: str) -> Iterator[Target]:
+def start_openbao(directory: Path, _program: str, services: Sequence[str]) -> Iterator[Target]:
     """Start a server with Raft storage, and a role that does not store certificates."""
     with openbao.on_disk(directory) as (server, _):
         server.mount("pki")
@@ -286,7 +295,7 @@ def start_openbao(directory: Path, _program: str) -> Iterator[Target]:
         role = {"allow_any_name": True, "allowed_uri_sans": ["spiffe://*"], "require_cn": False, "no_store": True}
         server.ask("POST", "pki/roles/bench", {**role, "key_type": "ec", "ttl": "72h"})
         policy = 'path "pki/sign/bench" { capabilities = ["update"] }'
-        csrs, headers = CSRs(), [f"X-Vault-Token: {server.restricted_token(policy)}" for _ in SERVICES]
+        csrs, headers = CSRs(services), [f"X-Vault-Token: {server.restricted_token(policy)}" for _ in services]
 
         def check(answers: Sequence[str]) -> None:
             csrs.check([json.loads(answer)["data"]["certificate"] for answer in answers], {ca["certificate"]})
@@ -297,11 +306,11 @@ def start_openbao(directory: Path, _program: str) -> Iterator[Target]:
 
 
 @contextmanager
-def start_cfssl(directory: Path, program: str) -> Iterator[Target]:
+def start_cfssl(directory: Path, program: str, services: Sequence[str]) -> Iterator[Target]:
     """Start a server that stores nothing."""
     root, key = WebCA(directory, key_name="ec-256").file, directory / "ca.key"
     key.write_text(key_pem("ec-256"))
-    csrs, headers = CSRs(), repeat("Accept: */*")  # it has no tokens
+    csrs, headers = CSRs(services), repeat("Accept: */*")  # it has no tokens
 
     def check(answers: Sequence[str]) -> None:
         csrs.check([json.loads(answer)["result"]["certificate"] for answer in answers], {root.read_text()})
@@ -335,7 +344,7 @@ class Peer:
     """Another product: how to find its program and to start it."""
 
     find: Callable[[], str | None]
-    start: Callable[[Path, str], AbstractContextManager[Target]]
+    start: Callable[[Path, str, Sequence[str]], AbstractContextManager[Target]]
 
 
 PEERS = {

@@ -30,7 +30,7 @@ def test_new_leaves_and_signed_csrs_are_measured(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     options = ["--rounds=1", "--seconds=1", "--connections=4", "--work=new-leaf", "--work=sign", f"--json={report}"]
 
-    bench("compare", *options, "--names", "--hsm", "--without=consul", "--without=cfssl")
+    bench("compare", *options, "--clients=25", "--names", "--hsm", "--without=consul", "--without=cfssl")
 
     measured = {(row["work"], row["target"]) for row in json.loads(report.read_text())["rows"] if row["rate"] > 0}
     assert measured == {*product(("new-leaf", "sign"), ("caserver", "names", "SoftHSM")), ("sign", "OpenBao")}
