@@ -241,6 +241,7 @@ class FakeLog:
     """The view of one server on a replicated log in this process (port ``Log``)."""
 
     _leadership: Leadership | None = None
+    _facts: tuple[object, ...] = ()  # from which ``_leadership`` was made
 
     def __init__(
         self,
@@ -286,9 +287,19 @@ class FakeLog:
 
     @property
     def leadership(self) -> Leadership:
+        """Like the real log, return the same object until something changes."""
         shared = self._shared
         peers = {view.node: True for view in shared.views if view.node != self.node} | self.links
-        now = Leadership(
+        tables = (peers, set(shared.unlisted), dict(self.addresses), dict(self.releases), dict(self.keys))
+        clocks = (self.fresh_until, self.clock_offset, self.outvoted, self.majority_clock)
+        facts = (self.node, shared.leader, shared.term, shared.list_index, self.is_removed, clocks, tables)
+        if facts != self._facts:  # tests ask millions of times
+            self._facts, self._leadership = facts, self._new_leadership(peers)
+        return self._leadership
+
+    def _new_leadership(self, peers: dict[str, bool]) -> Leadership:
+        shared = self._shared
+        return Leadership(
             node=self.node,
             leader=shared.leader,
             term=shared.term,
@@ -305,10 +316,6 @@ class FakeLog:
             releases=dict.fromkeys((self.node, *peers), Release(release(), HIGHEST_LEVEL)) | self.releases,
             keys=dict(self.keys),
         )
-        # Like the real log, it returns the same object until something changes; ``==`` leaves out some members.
-        if repr(now) != repr(self._leadership):
-            self._leadership = now
-        return self._leadership
 
     async def propose(self, command: Command, *, deadline: float = 5.0) -> Outcome[Result]:
         name = type(command).__name__
