@@ -41,7 +41,7 @@ def altered(directory: Path, version: str, file: str, old: str, new: str) -> dic
 
 def prefix(variables: dict[str, str]) -> list[str]:
     """Return the ``Node.prefix`` of a server that runs with these variables."""
-    return ["env", *(f"{name}={value}" for name, value in variables.items())]
+    return ["env", *(f"{name}={value}" for name, value in variables.items())] if variables else []
 
 
 def _variables(directory: Path) -> dict[str, str]:

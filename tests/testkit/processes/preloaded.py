@@ -22,7 +22,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-MODULES = ("caserver.server.config.agent_config", "caserver.server.daemon.daemon", "caserver.server.node.channel")
+MODULES = (
+    "caserver.cli.dispatch",
+    "caserver.server.config.agent_config",
+    "caserver.server.daemon.daemon",
+    "caserver.server.node.channel",
+    *(f"caserver.server.providers.vault.{name}" for name in ("cleanup", "provider", "session")),
+    "encodings.idna",
+)
 PR_SET_PDEATHSIG = 1
 MESSAGE_MAX = 1 << 17  # bytes
 POLL = 0.01  # seconds between two checks whether a fork has ended; only its template can wait for it
@@ -133,12 +140,25 @@ def _serve(requests: socket.socket) -> tuple[dict[str, Any], int]:
     raise SystemExit
 
 
+def _preload() -> None:
+    """Import the modules, and fill the caches that are equal in all servers."""
+    from caserver.common.environment import release
+    from caserver.errors import InvalidRequest
+    from caserver.server.node.frames import decode_answer, decode_request
+
+    for module in MODULES:
+        importlib.import_module(module)
+    release()
+    for decode in (decode_request, decode_answer):
+        with contextlib.suppress(InvalidRequest):
+            decode(b"")  # the first call builds the decoder
+
+
 def _main() -> None:
     from caserver.cli.agent import loading  # here, so that only a template loads the commands
 
     with loading():  # a collection in a fork would copy all memory
-        for module in MODULES:
-            importlib.import_module(module)
+        _preload()
     template = os.getpid()
     with socket.socket(fileno=0) as requests:
         request, log = _serve(requests)
