@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from functools import cache
 from ipaddress import ip_address
@@ -28,6 +28,7 @@ from caserver.server.state.stored.model import CARoot
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs import openssl, tokens
+from tests.testkit.programs.softhsm import Token
 from tests.testkit.programs.vault import VaultLab, listed, now, order
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
@@ -91,13 +92,22 @@ class Subject:
             await self._vault.clean_up(configuration, *epochs, keep=keep)
 
 
+@pytest.fixture(scope="module")
+def devices(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Token]]:
+    """Start each token once, like the Vault server. Each test has its own keys and its own processes."""
+    with ExitStack() as stack:
+        yield cache(lambda name: stack.enter_context(tokens.started(name, tmp_path_factory.mktemp(name) / "token")))
+
+
 @pytest_asyncio.fixture
-async def subjects(vault: VaultLab, tmp_path: Path) -> AsyncIterator[Callable[[str], Subject]]:
+async def subjects(
+    vault: VaultLab, devices: Callable[[str], Token], tmp_path: Path
+) -> AsyncIterator[Callable[[str], Subject]]:
     async with AsyncExitStack() as stack:
 
         @cache
         def module(name: str) -> Module:
-            processes = stack.enter_context(tokens.started(name, tmp_path / name)).access("n1").processes()
+            processes = devices(name).access(tmp_path.name).processes()
             stack.push_async_callback(processes.close)
             return processes
 
