@@ -31,6 +31,7 @@ LONGEST = (
     "e2e/packages",
     "e2e/page",
     "cluster/upgrade",
+    "fault/hsm_drill",
     "fault/vault_kill",
     "cluster/workload",
     "cluster/join",
@@ -47,6 +48,10 @@ LONGEST = (
     "e2e/bench",
     "fault/torture",
     "sim/years",
+    "cluster/shared_device",
+    "e2e/reverse_proxy",
+    "contract/host/workload/once_check",
+    "contract/server/providers/providers",
 )
 
 # A slow machine must not fail a property test, and every machine must try the same examples.
