@@ -107,9 +107,18 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     if refusing := refusing + [root for root in sure if root not in on_path]:
         return _refusal_check(refusing, active, now)
     for root in accepting:
-        if fault := refusal(issuers, chain, [load_certificate(root.pem)], bundle.trust_domain):
+        anchor = load_certificate(root.pem)
+        if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):
             return _strict_check("chains", root, fault, now)
     return _check_new_chains(bundle, active, issuers, now) or _acceptance_check(sure, bundle)
+
+
+def _issuers_under(root: x509.Certificate, issuers: list[x509.Certificate]) -> list[x509.Certificate]:
+    """Add a root that was renewed with the signing key: a service that knows it needs no chain."""
+    is_renewed = root not in issuers and any(
+        same_authority(root, each) and key_id(root) == key_id(each) for each in issuers
+    )
+    return [root, *issuers] if is_renewed else issuers
 
 
 def _acceptance_check(sure: list[Root], bundle: TrustBundle) -> Check:

@@ -354,6 +354,18 @@ async def test_doctor_names_the_root_on_the_branch_that_no_leaf_carries(mesh: Me
     assert (found.result, found.is_warning) == (f"services that know only {refusing} reject new leaves", is_warning)
 
 
+@pytest.mark.parametrize("story", ["own", "own rotate"])
+async def test_doctor_accepts_a_root_that_was_renewed_with_its_key(mesh: Mesh, story: str) -> None:
+    for step in story.split():
+        await mesh.do(step)
+    await mesh.node.configure(operator_root("ec-384", serial=78, days=4000))
+    bundle, now = json.decode(json.encode(Roots.of(mesh.node.state)), type=TrustBundle), mesh.node.clock.now()
+    leaf, found = await mesh.leaf(), check_bundle(bundle, now)
+
+    assert not any(why_not(leaf, each.pem, now) for each in bundle.roots)
+    assert found.result == f"services that know any one of the {len(bundle.roots)} roots accept new leaves"
+
+
 @pytest.mark.parametrize("story", ["rotate undo undo undo", "rotate undo rotate undo", "rotate rotate undo rotate"])
 async def test_after_a_return_the_whole_chain_fits_every_earlier_bundle(mesh: Mesh, story: str) -> None:
     bundles = []
