@@ -76,6 +76,13 @@ def has_no_needed_key(data: bytes, path: Path, copies: Iterable[bytes]) -> bool:
     return _had_mark(path, data) or all(key.body in saved for key in _keys(data))
 
 
+def has_new_key(former: bytes, new: bytes) -> bool:
+    """Whether the leaf in ``new`` is for the same service as that in ``former``, and for another key."""
+    leaves = [*chain_in(former)[:1], *chain_in(new)[:1]]
+    services, public_keys = {uri_sans(each)[0] for each in leaves}, {public_key_der(each) for each in leaves}
+    return len(services) == 1 < len(public_keys)
+
+
 def _had_mark(path: Path, data: bytes, kind: bytes = b"") -> bool:
     """Whether the mark of a file fits its content, or fitted it before a script added keys, roots or text."""
     found = (each.pem.encode() for each in _split(data)[0] if each.label in pem.CERTIFICATE_LABELS)

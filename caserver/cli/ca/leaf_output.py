@@ -24,7 +24,7 @@ def write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> N
     is_own_certificate: IsOwn = partial(_has_mark, Path(cert_out))
     is_own_key: IsOwn = partial(is_marked, Path(key_out))
     if _needs_content_check(cert_out, is_own_certificate) or _needs_content_check(key_out, is_own_key):
-        is_own_certificate, is_own_key = _content_checks(cert_out, key_out, certificate)
+        is_own_certificate, is_own_key = _content_checks(cert_out, key_out, certificate, is_for_csr=not key)
     try:
         with ExitStack() as files:
             if key_out:
@@ -53,26 +53,29 @@ def _needs_content_check(name: str, has_mark: IsOwn) -> bool:
     return os.path.lexists(name)
 
 
-def _content_checks(cert_out: str, key_out: str, certificate: bytes) -> tuple[IsOwn, IsOwn]:
+def _content_checks(cert_out: str, key_out: str, certificate: bytes, *, is_for_csr: bool) -> tuple[IsOwn, IsOwn]:
     """Return the checks that recognize a former certificate and a former key by their content."""
-    from caserver.client.leaf_files import has_no_needed_key, is_leaf_file, may_be_sent_key  # noqa: PLC0415 - slow
+    from caserver.client import leaf_files  # noqa: PLC0415 - loads slowly
 
     leaves = [certificate]
     with suppress(OSError):  # the former leaf shows that the former key is its own
         leaves += [read_regular(Path(cert_out).resolve())] if Path(cert_out).is_file() else []
     was_sent = False
     with suppress(OSError):  # now, because the certificate is replaced first
-        was_sent = may_be_sent_key(read_regular(Path(key_out)), Path(cert_out or key_out))
+        was_sent = leaf_files.may_be_sent_key(read_regular(Path(key_out)), Path(cert_out or key_out))
     copies = []
     for name in (key_out, *glob.glob(f"{glob.escape(cert_out)}{KEPT}*")):  # noqa: PTH207 - the name is no pattern
         with suppress(OSError):
             copies.append(read_regular(Path(name)))
 
     def is_own_certificate(data: bytes) -> bool:
-        return is_leaf_file(data) and has_no_needed_key(data, Path(cert_out), copies)
+        if not leaf_files.is_leaf_file(data):
+            return False
+        is_superseded = is_for_csr and leaf_files.has_new_key(data, certificate)  # the operator has changed the key
+        return is_superseded or leaf_files.has_no_needed_key(data, Path(cert_out), copies)
 
     def is_own_key(data: bytes) -> bool:
-        return is_marked(Path(key_out), data) or (was_sent and is_leaf_file(data, leaves))
+        return is_marked(Path(key_out), data) or (was_sent and leaf_files.is_leaf_file(data, leaves))
 
     return is_own_certificate, is_own_key
 

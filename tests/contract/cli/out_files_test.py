@@ -72,17 +72,29 @@ async def test_the_key_of_a_signed_csr_stays(world, run, tmp_path, form, writer)
 
 
 @pytest.mark.parametrize("form", ["SEC1", "PKCS#8"])
-@pytest.mark.parametrize("command", ["sign {}/csr", "cert web"])
+@pytest.mark.parametrize("command", ["sign {}/csr", "sign {}/other -service=db", "cert web"])
 async def test_your_key_in_the_file_of_a_signed_leaf_stays_once(world, run, tmp_path, form, command):
     both, own = tmp_path / "both.pem", private_key("ec-256")
     text = sec1_pem(own) if form == "SEC1" else pkcs8_pem(own).reveal()
-    (tmp_path / "csr").write_text(make_csr(own, f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc/web"))
+    services = f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc"
+    (tmp_path / "csr").write_text(make_csr(own, f"{services}/web"))
+    (tmp_path / "other").write_text(make_csr(private_key("ec-384"), f"{services}/db"))
 
-    for last in (f"sign {tmp_path}/csr", command.format(tmp_path)):
+    for _ in range(2):
         await run(f"sign {tmp_path}/csr -cert-out={both}")
         both.write_text(both.read_text() + text)
-        await run(f"{last} -cert-out={both}")
+        await run(f"{command.format(tmp_path)} -cert-out={both}")
         assert [text in each for each in kept(tmp_path).values()] == [True]
+
+
+async def test_keys_do_not_pile_up_if_a_script_generates_one_for_each_renewal(world, run, tmp_path):
+    both, csr = tmp_path / "both.pem", tmp_path / "csr"
+    for own in map(private_key, ("ec-256", "ec-384", "rsa-2048")):
+        csr.write_text(make_csr(own, f"spiffe://{world.log.state.trust_domain}/ns/default/dc/dc1/svc/web"))
+        assert "Warning" not in await run(f"sign {csr} -cert-out={both}")
+        both.write_text(both.read_text() + pkcs8_pem(own).reveal())
+
+    assert kept(tmp_path) == {}
 
 
 async def test_your_key_stays_after_a_script_has_appended_it_to_its_signed_leaf(world, run, tmp_path):
