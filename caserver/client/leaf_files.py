@@ -62,9 +62,14 @@ def may_be_sent_key(data: bytes, certificate: Path) -> bool:
         leaf = read_regular(certificate)
     except OSError:
         leaf = b""
-    if _had_mark(certificate, leaf, FOR_A_CSR):
+    if is_for_csr(certificate, leaf):
         return False
     return _had_mark(certificate, leaf) or all(each.body.startswith(_SEC1_P256) for each in _keys(data))
+
+
+def is_for_csr(path: Path, data: bytes) -> bool:
+    """Whether the mark of a file shows that ``sign`` has written its leaf, so that the key belongs to the operator."""
+    return _had_mark(path, data, FOR_A_CSR)
 
 
 def has_no_needed_key(data: bytes, path: Path, copies: Iterable[bytes]) -> bool:

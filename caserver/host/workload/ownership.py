@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from caserver.client.foreign_files import FEDERATED, NO_ROOT
 from caserver.client.leaf import Leaf, TrustBundle, read_leaf
-from caserver.client.leaf_files import chain_in, has_only_roots, is_copy, is_leaf_file, may_be_sent_key
+from caserver.client.leaf_files import chain_in, has_only_roots, is_copy, is_for_csr, is_leaf_file, may_be_sent_key
 from caserver.common.files import read_regular
 from caserver.common.text.fields import Secret
 from caserver.pki.certificates import read_all
@@ -67,7 +67,9 @@ def issued_files(directory: Path, bundle: TrustBundle, former: str) -> set[str]:
     texts = _read(directory, _TEXTS)
     combined = _read(directory / former, [COMBINED]).get(COMBINED, b"") if VERSION.fullmatch(former) else b""
     proven = _proven(texts, [bundle])
-    if KEY in texts and texts[KEY] + texts.get(CERT, b"") != texts.get(COMBINED):  # no copy of the agent's own files
+    if any(is_for_csr(directory / name, data) for name, data in texts.items()):
+        proven -= {name for name, data in texts.items() if b"PRIVATE KEY" in data}
+    elif KEY in texts and texts[KEY] + texts.get(CERT, b"") != texts.get(COMBINED):  # no copy of the agent's own files
         proven -= set() if may_be_sent_key(texts[KEY], directory / CERT) else {KEY}
     return proven | {name for name, data in texts.items() if is_copy(data, combined)}
 

@@ -97,6 +97,21 @@ async def test_keys_do_not_pile_up_if_a_script_generates_one_for_each_renewal(wo
     assert kept(tmp_path) == {}
 
 
+@pytest.mark.parametrize("names", ["cert.pem", "combined.pem", "cert.pem key.pem combined.pem"])
+async def test_the_agent_keeps_your_key_that_a_script_has_joined_with_its_signed_leaf(world, run, tmp_path, names):
+    state, own, (signed, *others) = world.log.state, private_key("ec-256"), names.split()
+    (tmp_path / "csr").write_text(make_csr(own, f"spiffe://{state.trust_domain}/ns/default/dc/dc1/svc/web"))
+    await run(f"sign {tmp_path}/csr -cert-out={tmp_path}/{signed}")
+    key = pkcs8_pem(own).reveal()
+    (tmp_path / names.split()[-1]).write_text(key + (tmp_path / signed).read_text())
+    if others:
+        (tmp_path / "key.pem").write_text(key)
+
+    bundle = TrustBundle(state.trust_domain, tuple(PEM_cert_to_DER_cert(each.pem) for each in state.roots))
+    without_key = {signed} if others else set()
+    assert issued_files(tmp_path, bundle, "") == (without_key if has_attributes(tmp_path) else {signed, *others})
+
+
 async def test_your_key_stays_after_a_script_has_appended_it_to_its_signed_leaf(world, run, tmp_path):
     certificate, key, own = tmp_path / "crt", tmp_path / "key", private_key("ec-256")
     key.write_text(text := sec1_pem(own))
