@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
+from caserver.pki.carried_path import in_one_path
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
@@ -33,7 +34,7 @@ from caserver.server.providers.ports import Provider, SigningOrder
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lifecycle import linked_roots
 from caserver.server.state.views.lineage import Lineage, lineage
-from caserver.server.state.views.links import NewChains, in_one_path, oldest_first
+from caserver.server.state.views.links import NewChains, oldest_first
 
 PROBE_TTL = 300  # seconds
 BACKDATED = 60  # seconds, like any leaf

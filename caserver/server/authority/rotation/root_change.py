@@ -12,6 +12,7 @@ from functools import partial
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec.structs import replace
 
+from caserver.pki.carried_path import in_one_path
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, path_between, same_authority
 from caserver.pki.keys import key_info
@@ -24,7 +25,7 @@ from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lifecycle import linked_roots, listed_until, with_plausible_times
 from caserver.server.state.views.lineage import Lineage, lineage
-from caserver.server.state.views.links import NewChains, anchors_until, carried_during, in_one_path, oldest_first
+from caserver.server.state.views.links import NewChains, anchors_until, carried_during, oldest_first
 from caserver.server.state.views.pods import PodWait
 from caserver.server.state.views.reissue import reissue_time, renew_window
 
