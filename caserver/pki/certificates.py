@@ -12,6 +12,7 @@ import warnings
 from datetime import UTC, datetime
 from functools import lru_cache
 from ipaddress import ip_address
+from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -29,7 +30,6 @@ from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.former import keep_names
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
-from caserver.pki.extensions import extension as extension  # noqa: PLC0414 - it belongs to the facts here
 from caserver.pki.spiffe import signing_uri
 
 ROOT_NAME_LETTERS = 8  # base 36, after "pri-"
@@ -82,6 +82,8 @@ LEAF_KEY_USAGE = x509.KeyUsage(
     decipher_only=False,
 )
 LEAF_EXTENDED_KEY_USAGE = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
+
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
 def root_common_name(cluster_id: str, raw: bytes, *, provider: str = "consul") -> str:
@@ -169,6 +171,14 @@ def holds_certificates(text: str) -> bool:
 def to_pem(certificate: x509.Certificate) -> str:
     """Encode a certificate as PEM with a final newline."""
     return certificate.public_bytes(Encoding.PEM).decode()
+
+
+def extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+    """Return the extension of this type, or None."""
+    try:
+        return certificate.extensions.get_extension_for_class(kind).value
+    except x509.ExtensionNotFound:
+        return None
 
 
 def uri_sans(certificate: x509.Certificate) -> tuple[str, ...]:

@@ -9,8 +9,8 @@ from cryptography import x509
 
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidRequest
+from caserver.pki.certificates import extension
 from caserver.pki.dns_names import is_dns_name
-from caserver.pki.extensions import extension
 
 _SHOWN_MAX = 100  # characters of a name in a message
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import warnings
 from collections.abc import Mapping
 from itertools import takewhile
 from pathlib import Path
@@ -25,6 +24,7 @@ from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.pki.dns_names import is_label
+from caserver.pki.outline import outline
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.
@@ -110,16 +110,10 @@ def _own_intermediates(root: Any) -> list[str]:
     """Return the certificates below a root. They come before the first cross-signed one, which has the key of the root."""
     if not root.get("IntermediateCerts"):
         return []
-    from cryptography import x509  # noqa: PLC0415 - loads slowly
-
-    def key_of(text: str) -> object:
-        with warnings.catch_warnings(action="ignore"):  # about invalid serial numbers
-            return x509.load_pem_x509_certificate(text.encode()).public_key()
-
     try:
-        key = key_of(root["RootCert"])
-        return list(takewhile(lambda each: key_of(each) != key, root["IntermediateCerts"]))
-    except (ValueError, x509.InvalidVersion):
+        key = outline(root["RootCert"]).public_key
+        return list(takewhile(lambda each: outline(each).public_key != key, root["IntermediateCerts"]))
+    except ValueError:
         return []
 
 
@@ -185,18 +179,20 @@ def _leaf_table(document: Any, answer: Answer) -> str:
 
 def _name_rows(chain: str, service: str) -> list[list[str]]:
     """Return rows for the DNS names, addresses and subject that a leaf has."""
-    from cryptography import x509  # noqa: PLC0415 - loads slowly
-
-    from caserver.pki.granted_names import host_names  # noqa: PLC0415 - likewise
-
     try:
-        leaf = x509.load_pem_x509_certificate(chain.encode())
-        others = ", ".join(host_names(leaf))
+        leaf = outline(chain)
+        others, subject = ", ".join(leaf.host_names), _subject(chain) if leaf.has_subject else ""
     except ValueError:
         return []
     if not (others or is_label(service)):
         others = "none; LeafDNSNames needs a service name of lower-case letters, digits and hyphens"
-    return [row for row in (["Names", others], ["Subject", leaf.subject.rfc4514_string()]) if row[1]]
+    return [row for row in (["Names", others], ["Subject", subject]) if row[1]]
+
+
+def _subject(chain: str) -> str:
+    from cryptography import x509  # noqa: PLC0415 - loads slowly, and most leaves have no subject
+
+    return x509.load_pem_x509_certificate(chain.encode()).subject.rfc4514_string()
 
 
 def _ended(pem: str) -> str:

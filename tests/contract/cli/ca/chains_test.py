@@ -74,7 +74,9 @@ async def loaded(world, directory, words):
     return (await process.communicate())[0].decode()
 
 
-@pytest.mark.parametrize(("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots")])
+@pytest.mark.parametrize(
+    ("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots"), ("connect ca roots", " 1\n")]
+)
 async def test_the_checks_of_the_ca_load_no_slow_library_after_a_rotation(world, run, tmp_path, name, shown):
     await run("rotate")
 
@@ -89,5 +91,14 @@ async def test_new_and_marked_files_of_a_leaf_need_no_look_at_their_content(worl
         text = await loaded(world, tmp_path, f"cert {service} -cert-out=leaf.crt -key-out=leaf.key")
 
         assert "Saved the certificate" in text
-        assert not set(text.splitlines()) & {"caserver.pki.certificates", "msgspec"}
+        assert not set(text.splitlines()) & {"cryptography", "msgspec"}
     assert sorted(each.name for each in tmp_path.iterdir()) == ["leaf.crt", "leaf.key"]
+
+
+async def test_a_leaf_is_shown_with_its_names_and_its_subject(run):
+    await run("services set web -dns=web.example.org -ip=192.0.2.1 -ip=2001:db8::1")
+    text = " ".join((await run("cert web")).split())
+    assert "Names web.example.org, 192.0.2.1, 2001:db8::1 Serial" in text
+
+    await run("config set LeafDNSNames={service}.mesh.internal LeafCommonName={service}.mesh.internal")
+    assert "Subject CN=db.mesh.internal Serial" in " ".join((await run("cert db")).split())
