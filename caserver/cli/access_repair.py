@@ -19,6 +19,7 @@ from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
 from caserver.cli.style import is_released
 from caserver.client.client import variable
+from caserver.client.refusals import is_unknown_token
 from caserver.common.files import replacing
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.text_files import read_text
@@ -76,8 +77,6 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _accessor(acl: ACL) -> str:
     """Return the accessor ID of the caller; empty if its token is unknown."""
-    from caserver.client.servers import is_unknown_token  # noqa: PLC0415 - loads the certificate library
-
     try:
         return str(acl.call("Error reading the token", "GET", "token", "self")["AccessorID"])
     except CommandFailed as exc:

@@ -25,6 +25,7 @@ from caserver.cli.results import show_data
 from caserver.cli.review_rows import LOGINS, MANAGEMENT, Row
 from caserver.cli.style import is_released, respelled
 from caserver.cli.verbs import VERBS
+from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
 
@@ -181,11 +182,9 @@ def _objects(rows: list[Row], unread: list[str], record: _Record | None) -> list
 
 
 def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads the certificate library
-
     api, rows, record, problems = API(parsed, environ), list[Row](), None, None
     answer = api.call("Error reading the roots", "GET", f"{_CA}/roots", query={"stale": ""})
-    now = server_now(answer.headers) or SystemClock().now()
+    now = server_now(answer.headers) or local_time()
     since = _since(parsed.text("since"), now) if "since" in parsed.given else None
     unread, errors = list[str](), list[str]()
     for kinds, read in _readers(api, ACL(parsed, environ)).items():

@@ -12,6 +12,7 @@ from typing import Any
 from caserver.cli.api import API
 from caserver.cli.flags import CommandFailed, Parsed
 from caserver.cli.output import complain, escaped
+from caserver.client.refusals import is_unknown_token
 from caserver.common.file_marks import is_marked, mark
 
 _TOKEN = re.compile(rb"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\n?")
@@ -20,8 +21,6 @@ _MANAGEMENT = "00000000-0000-0000-0000-000000000001"  # ID of the policy global-
 
 def token_with_secret(parsed: Parsed, environ: Mapping[str, str], secret: str) -> dict[str, Any] | None:
     """Return the token that has this secret; None if the cluster has none. CommandFailed if that is unknown."""
-    from caserver.client.servers import is_unknown_token  # noqa: PLC0415 - loads the certificate library
-
     given = {name: value for name, value in parsed.given.items() if name not in ("token-file", "stale")}
     variables = {name: value for name, value in environ.items() if not name.endswith("_HTTP_TOKEN_FILE")}
     api = API(replace(parsed, given={**given, "token": secret}), variables)

@@ -33,6 +33,7 @@ from caserver.client.client import (
     variable,
 )
 from caserver.client.connection import Kept
+from caserver.client.refusals import is_unknown_token as is_unknown_token  # noqa: PLC0414 - releases had it here
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.waits import USUAL, Limits, Waits
 from caserver.common.join_string import is_server
@@ -41,7 +42,6 @@ from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, read_text
 
-_UNKNOWN = "ACL not found"  # answer to an unknown or expired token
 _LACKS = re.compile(r"""lacks permission '([^']*)'(?: on "([^"]*)")?""")  # not the answer for a denied service
 _ROOTS, _LOGOUT = "/v1/connect/ca/roots", "/v1/acl/logout"
 _INDEX = "X-Consul-Index"
@@ -524,11 +524,6 @@ def is_outage(error: ClientError) -> bool:
     if isinstance(error, UnexpectedResponse):
         return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
     return isinstance(error, ConnectionFailed)
-
-
-def is_unknown_token(error: BaseException | None) -> bool:
-    """Whether the servers refused a token because they do not know it."""
-    return isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN and _UNKNOWN in error.text
 
 
 def _is_of_one_server(error: ClientError, now: float) -> bool:

@@ -19,6 +19,7 @@ from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse, ca_health
 from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation
+from caserver.client.refusals import is_unknown_token
 from caserver.pki.checks import Check, check_clock, check_service_names
 
 if TYPE_CHECKING:
@@ -169,8 +170,6 @@ class Checkup:
 
 
 def _refusal(failure: CommandFailed) -> Check:
-    from caserver.client.servers import is_unknown_token  # noqa: PLC0415 - loads the certificate library
-
     remedy = "try again, with a token that has operator:read: -token-file=FILE"
     if is_unknown_token(failure.__cause__):
         remedy += "; if the token is right, the servers may have started empty: caserver help restore"

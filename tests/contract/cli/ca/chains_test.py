@@ -77,13 +77,21 @@ async def loaded(world, directory, words):
 @pytest.mark.parametrize(
     ("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots"), ("connect ca roots", " 1\n")]
 )
-async def test_the_checks_of_the_ca_load_no_slow_library_after_a_rotation(world, run, tmp_path, name, shown):
+async def test_commands_load_no_slow_library_after_a_rotation(world, run, tmp_path, name, shown):
     await run("rotate")
 
     text = await loaded(world, tmp_path, name)
 
     assert shown in text
     assert not set(text.splitlines()) & {"cryptography", "msgspec", "difflib"}
+
+
+@pytest.mark.parametrize("words", ["review", "tokens delete-logins"])
+async def test_commands_about_access_load_no_certificate_library(world, tmp_path, words):
+    text = await loaded(world, tmp_path, words)
+
+    assert "caserver.client.connection" in text.splitlines()
+    assert not set(text.splitlines()) & {"cryptography", "asyncio"}
 
 
 async def test_new_and_marked_files_of_a_leaf_need_no_look_at_their_content(world, tmp_path):
