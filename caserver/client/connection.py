@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import socket
 import ssl
+import weakref
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
@@ -143,18 +144,21 @@ class Kept:
     def __init__(self, *, idle_max: float = inf, clock: Callable[[], float] = lambda: 0.0) -> None:
         """A connection that was idle for more than ``idle_max`` seconds by ``clock`` is not used again."""
         self._idle_max, self._clock = idle_max, clock
-        self._idle: list[tuple[object, Connection, float]] = []
+        self._idle: list[tuple[object, Connection, float, weakref.finalize[[], Kept]]] = []
         self.calls_max: float = inf  # a connection with so many calls is not used again
 
     def keep(self, key: object, connection: Connection) -> None:
         """Keep a connection; ``key`` has everything that it was opened with."""
-        self._idle.append((key, connection, self._clock()))
+        # Not ``__del__``: in a cycle of garbage, the socket may be finalized first, and then warns that it is open.
+        closing = weakref.finalize(self, connection.sock.close)
+        self._idle.append((key, connection, self._clock(), closing))
 
     def take(self, key: object) -> Connection | None:
         """Return a connection that was kept with this key, and close those that come before it."""
         with contextlib.suppress(IndexError):
             while True:
-                kept_key, connection, since = self._idle.pop()
+                kept_key, connection, since, closing = self._idle.pop()
+                closing.detach()
                 if kept_key == key and connection.calls < self.calls_max and self._clock() - since <= self._idle_max:
                     return connection
                 connection.close()
@@ -163,8 +167,6 @@ class Kept:
     def close(self) -> None:
         """Close all idle connections."""
         self.take(None)
-
-    __del__ = close
 
 
 def copy(response: http.client.HTTPResponse, into: BinaryIO) -> None:

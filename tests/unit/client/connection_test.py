@@ -1,8 +1,10 @@
 """Calls to the servers share a connection, so that a waiting fleet needs few TLS handshakes."""
 
+import gc
 import socket
 import ssl
 import threading
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
@@ -10,6 +12,7 @@ import pytest
 
 from caserver.client.authorities import PATH, Authorities
 from caserver.client.client import Client, ClientError, ClientSettings
+from caserver.client.connection import Connection, Kept
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
 from tests.testkit.builders.web_certs import WebCA
@@ -154,3 +157,18 @@ def test_a_query_that_ends_with_the_client_starts_no_thread(ca, address, tmp_pat
         servers.close()
 
         assert (isinstance(waiting.exception(), ClientError), started) == (True, [])
+
+
+def test_a_kept_connection_is_closed_without_a_warning_when_its_owner_is_garbage():
+    owner = [Kept()]
+    owner.append(owner)  # as the traceback of a refused call holds a client
+    gc.collect(0)  # the collector then meets the younger socket first
+    connection = Connection("server", 1, socket_path=None, tls=None, server_name="", timeout=1)
+    connection.sock, peer = socket.socketpair()
+    owner[0].keep("key", connection)
+    del owner, connection
+
+    with peer, warnings.catch_warnings(record=True, action="always") as warned:
+        gc.collect()
+
+        assert (peer.recv(1, socket.MSG_DONTWAIT), warned) == (b"", [])
