@@ -21,7 +21,7 @@ from caserver.common.key_types import PrivateKey
 from caserver.common.text import forms, pem
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
-from caserver.pki.der import ELEMENTS_MAX, elements
+from caserver.pki.der import ELEMENTS_MAX, elements, sequence
 from caserver.pki.spiffe import NAMESPACE, ServiceID, parse_service_uri
 
 MAX_CSR_CHARS = 16 * 1024  # a CSR with an RSA-8192 key and a URI of 2 KiB has 7 KiB
@@ -35,7 +35,7 @@ _ECDSA = {
 # Attributes that contain extensions: PKCS#9 extensionRequest and Microsoft's variant.
 _EXTENSION_REQUESTS = frozenset(map(x509.ObjectIdentifier, ("1.2.840.113549.1.9.14", "1.3.6.1.4.1.311.2.1.14")))
 # DER (X.690, RFC 5280): tags, and OIDs of extensions.
-_BOOLEAN, _SEQUENCE, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG = 0x01, 0x30, 0x81, 0x82, 0x86, 0x87
+_BOOLEAN, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG = 0x01, 0x81, 0x82, 0x86, 0x87
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
@@ -180,8 +180,8 @@ def _names_in(extension_request: bytes) -> tuple[ServiceID | None, _Names]:
     """Return the SPIFFE ID and the other names of a CSR that asks for no CA certificate."""
     try:
         extensions = _extensions(extension_request)
-        constraints = _sequence(extensions.get(_BASIC_CONSTRAINTS, _EMPTY))
-        names = _sequence(extensions.get(_ALTERNATIVE_NAME, _EMPTY))
+        constraints = sequence(extensions.get(_BASIC_CONSTRAINTS, _EMPTY))
+        names = sequence(extensions.get(_ALTERNATIVE_NAME, _EMPTY))
         uris = [content.decode("ascii") for tag, content in names if tag == _URI_TAG]
     except ValueError as exc:
         raise InvalidCSR(_UNREADABLE) from exc
@@ -209,14 +209,6 @@ def _extensions(der: bytes) -> dict[bytes, bytes]:
             raise ValueError("duplicate extension")
         found[identifier] = value
     return found
-
-
-def _sequence(der: bytes) -> list[tuple[int, bytes]]:
-    """Return the elements of the single SEQUENCE in ``der``."""
-    ((tag, content),) = elements(der)
-    if tag != _SEQUENCE:
-        raise ValueError("not a SEQUENCE")
-    return elements(content)
 
 
 def _refuse_foreign(service_id: ServiceID, *, trust_domain: str, datacenter: str) -> None:

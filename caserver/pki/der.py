@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 ELEMENTS_MAX = 128  # in one sequence, such as extensions or the names of a SAN
+SEQUENCE = 0x30  # its tag
 _LONG_FORM = 0x80  # in the first byte of a length
 
 
@@ -20,3 +21,11 @@ def elements(der: bytes) -> list[tuple[int, bytes]]:
         if at > len(der) or len(found) > ELEMENTS_MAX:
             raise ValueError("truncated, or too many elements")
     return found
+
+
+def sequence(der: bytes) -> list[tuple[int, bytes]]:
+    """Return the elements of the single SEQUENCE in ``der``."""
+    ((tag, content),) = elements(der)
+    if tag != SEQUENCE:
+        raise ValueError("not a SEQUENCE")
+    return elements(content)

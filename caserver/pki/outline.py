@@ -10,9 +10,9 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 from caserver.common.text import pem
-from caserver.pki.der import elements
+from caserver.pki.der import SEQUENCE, elements, sequence
 
-_SEQUENCE, _EXTENSIONS, _DNS_NAME, _IP_ADDRESS = 0x30, 0xA3, 0x82, 0x87  # tags of RFC 5280
+_EXTENSIONS, _DNS_NAME, _IP_ADDRESS = 0xA3, 0x82, 0x87  # tags of RFC 5280
 _ALTERNATIVE_NAMES = bytes.fromhex("551d11")  # the object identifier 2.5.29.17
 
 
@@ -27,17 +27,12 @@ class Outline(NamedTuple):
 def outline(text: str) -> Outline:
     """Read the first certificate of a text in PEM; ValueError if there is none."""
     first, *_ = (each for each in pem.blocks(text) if each.label == "CERTIFICATE")
-    (_, signed), *_ = _inside(b64decode(first.body))
+    (_, signed), *_ = sequence(b64decode(first.body))
     fields = elements(signed)
-    _algorithm, _issuer, _validity, subject, key = (content for tag, content in fields if tag == _SEQUENCE)
-    extensions = [elements(each) for tag, content in fields if tag == _EXTENSIONS for _, each in _inside(content)]
-    names = [name for (_, kind), *_, (_, value) in extensions if kind == _ALTERNATIVE_NAMES for name in _inside(value)]
+    _algorithm, _issuer, _validity, subject, key = (content for tag, content in fields if tag == SEQUENCE)
+    extensions = [elements(each) for tag, content in fields if tag == _EXTENSIONS for _, each in sequence(content)]
+    names = [name for (_, kind), *_, (_, value) in extensions if kind == _ALTERNATIVE_NAMES for name in sequence(value)]
     return Outline(bool(subject), key, [_shown(*name) for name in names if name[0] in {_DNS_NAME, _IP_ADDRESS}])
-
-
-def _inside(der: bytes) -> list[tuple[int, bytes]]:
-    ((_, content),) = elements(der)
-    return elements(content)
 
 
 def _shown(tag: int, name: bytes) -> str:
