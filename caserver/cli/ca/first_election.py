@@ -7,16 +7,15 @@ import sys
 from collections.abc import Callable
 from contextlib import redirect_stderr
 from datetime import datetime, timedelta
-from http import HTTPStatus
 from typing import NamedTuple
 
 from caserver.cli import progress
 from caserver.cli.api import API
-from caserver.cli.ca.checkup import status_of
 from caserver.cli.ca.notices import health_document
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import server_now
 from caserver.cli.waiting import STARTING, monotonic, pause
+from caserver.client.refusals import is_unknown_token
 
 _POLL = 0.25  # seconds
 _NEW_ROOT = timedelta(minutes=5, seconds=30)  # since its NotBefore, which is five minutes before it was generated
@@ -79,6 +78,6 @@ def _last_stage(api: API, *, is_new: bool) -> _Stage | None:
         health = health_document(api, "/v1/operator/autopilot/health")
         is_silent = is_new and health_document(api, "/v1/connect/ca/forecast")["UncheckedServers"]
     except CommandFailed as exc:
-        return _TOKEN if status_of(exc) == HTTPStatus.FORBIDDEN and "ACL not found" in str(exc.__cause__) else None
+        return _TOKEN if is_unknown_token(exc.__cause__) else None
     is_joining = is_new and not all(each["Healthy"] and each["Voter"] for each in health["Servers"])
     return _ELECTION if is_joining or is_silent else None
