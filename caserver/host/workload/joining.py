@@ -69,8 +69,11 @@ def has_joined(state_dir: Path) -> bool:
 
 def was_applied(given: JoinString, state_dir: Path) -> bool:
     """Whether this host has joined with this string; ClientError if the state directory is closed."""
-    before = _read(state_dir, repair=True)
-    return before is not None and given.host in before.hosts
+    return _is_among(given, _read(state_dir, repair=True))
+
+
+def _is_among(given: JoinString, joins: _Joined | None) -> bool:
+    return joins is not None and given.host in joins.hosts
 
 
 def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM) -> Answer | None:
@@ -86,9 +89,9 @@ def join_with(
     given: JoinString, source: str, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM
 ) -> Answer | None:
     """Like ``join``, for a string that was read already. ``source`` names its origin in errors."""
-    if was_applied(given, state_dir):
-        return None
     before = _read(state_dir, repair=True)
+    if _is_among(given, before):
+        return None
     _require_all_services(source, given, wanted)
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(wanted.access.client, token=None, https=True, verify=True)
