@@ -1,4 +1,4 @@
-"""What ``init`` reports about the folders that it has written: the next steps for people, and the facts for scripts."""
+"""The report of ``init``: the next steps as text, and the written files and servers as JSON."""
 
 from __future__ import annotations
 
