@@ -3,33 +3,47 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 
 import pytest
 
 from caserver.errors import PermissionDenied
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import ChangeDenial
-from tests.testkit.rigs.in_process import Member, in_process_cluster
+from tests.testkit.rigs.in_process import WITHIN, Member, in_process_cluster
 
 
 async def test_every_server_deletes_the_cached_key_of_a_denied_service() -> None:
     async with in_process_cluster() as cluster:
         await cluster.everywhere(lambda state: state.active_root is not None)
         members = cluster.running
-        for service in ("old", "web"):
+        for service in ("old", "watched", "web"):
             await asyncio.gather(*(member.server.node.leaf_cache.leaf(Caller(), service) for member in members))
         leader = await cluster.leader()
         follower = next(member for member in members if member is not leader)
+        readers = [await waiting_reader(member, "watched") for member in members]
 
-        await follower.execute(ChangeDenial("old", denied=True))
-        await cluster.everywhere(lambda state: "old" in state.denied)
+        for service in ("old", "watched"):
+            await follower.execute(ChangeDenial(service, denied=True))
 
-        for member in members:
-            await refused(member, "old")
+        for member, reader in zip(members, readers, strict=True):
+            await refused(
+                reader
+            )  # the state has a denial before the cache hears of it; this reader waits for the cache
             assert member.server.node.leaf_cache.size == 1
+            await refused(member.server.node.leaf_cache.leaf(Caller(), "old"))
             assert (await member.server.node.leaf_cache.leaf(Caller(), "web")).hit
 
 
-async def refused(member: Member, service: str) -> None:
+async def waiting_reader(member: Member, service: str) -> Awaitable[object]:
+    """Start a blocking read for the next leaf of a service."""
+    cache, blocked = member.server.node.leaf_cache, asyncio.Event()
+    index = (await cache.leaf(Caller(), service)).index
+    reader = asyncio.create_task(cache.leaf(Caller(), service, after=index, on_block=blocked.set))
+    await asyncio.wait_for(blocked.wait(), WITHIN)
+    return reader
+
+
+async def refused(read: Awaitable[object]) -> None:
     with pytest.raises(PermissionDenied, match="caserver connect ca allow"):
-        await member.server.node.leaf_cache.leaf(Caller(), service)
+        await asyncio.wait_for(read, WITHIN)
