@@ -52,3 +52,5 @@ def refuse_a_leaf(site):
     """Give the panel of refusals something to show."""
     leader, token = site.servers.leader(), site.servers.token
     assert leader.put("/v1/connect/ca/sign", {"CSR": "none"}, token=token).status == 400
+    # A rate needs two scrapes, and the first drill kills this leader with its counters.
+    site.wait_for("a rate of refusals", lambda: site.prometheus.query("rate(caserver_csr_refused_total[1m])"))
