@@ -16,6 +16,7 @@ from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.output import complain, format_flag, listed_faults, say, show
 from caserver.cli.results import conclude
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.common.text.fields import Fault, fault_text, fold
 from caserver.errors import InvalidConfig
 
@@ -212,8 +213,7 @@ def load_to_run(parsed: Parsed, environ: Mapping[str, str]) -> AgentConfig:
 
 def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initialized: bool, check_expiry: bool) -> None:
     """Raise InvalidConfig if ``ca_config`` is wrong or cannot initialize a cluster."""
-    from caserver.common.environment import SystemClock, SystemEntropy  # noqa: PLC0415 - as in ``load``
-    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
+    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415 - as in ``load``
     from caserver.server.providers.builtin.factory import initial_root_faults  # noqa: PLC0415
     from caserver.server.providers.registry import config_formats  # noqa: PLC0415
     from caserver.server.state.settings.configuration import in_spelling_of, parse_initial  # noqa: PLC0415
@@ -262,7 +262,6 @@ def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     """Check the files of a server or a workload agent, which their keys tell apart; InvalidConfig for faults."""
     from caserver.common.settings.sources import Keys, gather  # noqa: PLC0415 - as in ``load``
-    from caserver.host.workload.settings import read_settings  # noqa: PLC0415
 
     try:
         return load(parsed, environ, parsed.arguments, check_expiry=True).warnings
@@ -272,12 +271,13 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
         keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
         if keys & {"data_dir", "peer", "connect"} or not keys & {"workload", "servers", "join_file", "state_dir"}:
             raise
+    from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - the files of a server do not need it
+
     return read_settings(paths, client=client_settings(parsed, environ)).warnings
 
 
 def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
     # Imported here because they load the certificate library.
-    from caserver.common.environment import SystemEntropy  # noqa: PLC0415
     from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
 
     say(generate_secret(SystemEntropy()))

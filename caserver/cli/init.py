@@ -20,20 +20,23 @@ from caserver.cli.init_report import CA, ENV, TOKEN, conclude_files, report_serv
 from caserver.cli.output import complain, listed_faults, warn_of_even_servers
 from caserver.cli.results import HERE, SETUP_FORMAT, narrate, next_command
 from caserver.cli.streams import OutputFailed
+from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
+from caserver.server.raft.storage.file_names import FIRST_STATE
 
 if TYPE_CHECKING:
     from caserver.server.config.agent_config import AgentConfig
     from caserver.server.config.servers import Peer
     from caserver.server.keys.keyring import Keyring
-    from caserver.server.node.snapshots import Verified
+    from caserver.server.node.snapshot_checks import Verified
 
 _SETTINGS = (
     Flag(
@@ -389,7 +392,7 @@ def _verified(data: bytes, config: AgentConfig) -> Verified:
     """Check a backup as the servers will; InvalidArchive."""
     from caserver.server.keys.sealed_values import SnapshotKeys  # noqa: PLC0415
     from caserver.server.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
-    from caserver.server.node.snapshots import verify  # noqa: PLC0415
+    from caserver.server.node.snapshot_checks import verify  # noqa: PLC0415
     from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - as above
 
     if len(data) > ARCHIVE_MAX:
@@ -410,10 +413,8 @@ def _verified(data: bytes, config: AgentConfig) -> Verified:
 
 def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str, dict[str, object]]:
     """Verify the backup; return its copies by their paths, a description, and the facts for JSON."""
-    from caserver.pki.certificates import format_time  # noqa: PLC0415
     from caserver.server.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
     from caserver.server.node.unpacking import open_snapshot  # noqa: PLC0415
-    from caserver.server.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415
 
     path = parsed.text("restore")
     try:
@@ -481,7 +482,6 @@ def _unwritable(out: Path, exc: OSError) -> CommandFailed:
 
 def _for_kubernetes(parsed: Parsed) -> None:
     """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
-    from caserver.common.environment import SystemEntropy  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
     from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415
     from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
@@ -512,7 +512,6 @@ def _for_kubernetes(parsed: Parsed) -> None:
 
 
 def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.common.environment import SystemEntropy  # noqa: PLC0415
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
     from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
 

@@ -46,6 +46,7 @@ from caserver.errors import Corrupt
 from caserver.pki.spiffe import service_name
 from caserver.server.config.interfaces import local_interfaces
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
+from caserver.server.raft.storage.file_names import FIRST_STATE, MARKER_FILE
 
 if TYPE_CHECKING:
     from caserver.common.join_string import JoinString
@@ -108,16 +109,12 @@ _STANDARD_INPUT = "standard input"
 
 def _backup_in(folder: Path) -> Path | None:
     """Return the backup that ``init -restore`` has put into a folder, unless the folder has other data."""
-    from caserver.server.raft.storage.data_dir import FIRST_STATE  # noqa: PLC0415 - loads the certificate library
-
     file = folder / "data" / FIRST_STATE
     return file if [*file.parent.glob("*")] == [file] else None
 
 
 def _plan_backup(machine: Machine, backup: Path) -> None:
     """Plan the copy from which an empty server begins."""
-    from caserver.server.raft.storage.data_dir import MARKER_FILE  # noqa: PLC0415 - as above
-
     if any(machine.at(DATA).glob(MARKER_FILE)):
         complain(f"Warning: ignored {backup}, because {DATA} has data; to restore it, see `caserver help restore`")
     else:
@@ -160,7 +157,7 @@ def _settings_files(machine: Machine) -> set[str]:
 def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, secret: str) -> None:
     from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
     from caserver.server.keys.raft_keys import StorageKeys  # noqa: PLC0415
-    from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker  # noqa: PLC0415
+    from caserver.server.raft.storage.data_dir import Marker  # noqa: PLC0415
 
     local = {str(each.address) for each in local_interfaces() if not each.address.is_loopback}
     here = [name for name, peer in config.peers.items() if peer.address in local]
@@ -189,8 +186,6 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
 
 def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
     """Refuse to start an empty server beside the backups of a CA, unless it joins, restores or rejoins."""
-    from caserver.server.raft.storage.data_dir import FIRST_STATE, MARKER_FILE  # noqa: PLC0415 - as above
-
     data, joins = settings.data_dir, settings.text("join_existing").lower() in ("true", "1")
     backups = [each for each in (*settings.texts("snapshot.dir"), BACKUPS) if any(machine.at(each).glob("*.snap"))]
     is_lost = backups and not any(any(machine.at(data).glob(each)) for each in (MARKER_FILE, FIRST_STATE))

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.output import complain, say
 from caserver.cli.waiting import STARTING, pause
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.common.environment import SystemClock
 from caserver.common.text import untrusted_json
 from caserver.common.text.quoting import printable
 
@@ -24,7 +25,6 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
     Return whether the cluster is ready; None if it was not asked. Only ``tls.auto``, as ``init`` writes it, lets this
     verify the servers.
     """
-    from caserver.common.environment import SystemClock  # noqa: PLC0415 - loads asyncio
     from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - loads the certificate library
     from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415
 

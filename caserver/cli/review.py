@@ -28,6 +28,7 @@ from caserver.cli.verbs import VERBS
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
+from caserver.common.text.times import format_time
 
 _CA = "/v1/connect/ca"
 _DESCRIPTION_MAX = 30  # characters
@@ -92,7 +93,7 @@ def _names(row: Row) -> tuple[str, ...]:
 
 
 def _time(instant: datetime) -> str:
-    return f"{instant.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return format_time(instant.astimezone(UTC))
 
 
 def _since(text: str, now: datetime) -> datetime:

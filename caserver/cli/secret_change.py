@@ -25,6 +25,7 @@ from caserver.cli.streams import flush
 from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
+from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import printable
@@ -192,8 +193,7 @@ class _Change:
 
     def _begin(self) -> None:
         """Check the arguments against the cluster, and make the secret unless an earlier run has."""
-        from caserver.common.environment import SystemEntropy  # noqa: PLC0415 - loads the certificate library
-        from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
+        from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415 - loads the certificate library
 
         if not self._files:
             raise CommandFailed(

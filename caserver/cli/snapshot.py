@@ -17,6 +17,7 @@ from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.cli.waiting import local_time
 from caserver.common.text.text_files import NotAPath
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive
 from caserver.server.node.unpacking import BLOCK, META, open_snapshot
 
@@ -125,8 +126,7 @@ def _facts(meta: Meta) -> dict[str, object]:
 
 def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
-    from caserver.pki.certificates import format_time  # noqa: PLC0415
-    from caserver.server.node.snapshots import decoded  # noqa: PLC0415
+    from caserver.server.node.snapshot_state import decoded  # noqa: PLC0415
     from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - loads the certificate library
 
     saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
@@ -151,7 +151,6 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
 
 def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
     """Describe what ``agent -restore`` takes from a snapshot of Consul, and what it leaves out."""
-    from caserver.pki.certificates import format_time  # noqa: PLC0415
     from caserver.server.imports.consul.takeover import Takeover  # noqa: PLC0415 - loads the certificate library
     from caserver.server.providers.registry import config_formats  # noqa: PLC0415
 
@@ -178,7 +177,6 @@ def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
 
 
 def _roots(roots: Iterable[CARoot]) -> list[dict[str, str]]:
-    from caserver.pki.certificates import format_time  # noqa: PLC0415 - loads the certificate library
 
     return [
         {

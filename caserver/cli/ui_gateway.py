@@ -39,7 +39,8 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from caserver.client import Client, ClientError, UnexpectedResponse
-from caserver.common.environment import Clock, DetachedWorkers, Entropy
+from caserver.common.environment import Clock, Entropy
+from caserver.common.workers import DetachedWorkers
 from caserver.server.api.page_files import HEADERS, INDEX, page_files
 
 ADDRESS = "127.0.0.1"  # not "localhost": a browser may try ::1 first, where another user can listen on the same port

@@ -19,6 +19,7 @@ from caserver.cli.machine import PROGRAM, Machine
 from caserver.cli.results import ADMIN_SHELL, SETUP_FORMAT, next_command
 from caserver.commands import with_short_names
 from caserver.common.files import DRAFT, KEPT
+from caserver.server.raft.storage.file_names import LOCK_FILE
 
 _ERASE = Flag("erase", "Also delete keys, settings, data, backups and the audit trail.", takes=Takes.NOTHING)
 
@@ -160,8 +161,6 @@ def _delete(place: Path, but: Collection[Path] = ()) -> None:
 
 def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     """CommandFailed if a server that no unit of ours has started uses the data."""
-    from caserver.server.raft.storage.disk import LOCK_FILE  # noqa: PLC0415 - few commands need the storage
-
     try:
         with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -29,9 +29,10 @@ from caserver.common.files import read_regular
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, as_text
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
 from caserver.pki import tls
-from caserver.pki.certificates import extension, format_time, load_certificate, named_domains
+from caserver.pki.certificates import extension, load_certificate, named_domains
 from caserver.pki.keys import load_private_key
 
 INTERVAL = 0.5  # seconds between two readings

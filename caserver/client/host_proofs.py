@@ -16,7 +16,7 @@ from caserver.client.client import Answer, UnexpectedResponse
 from caserver.client.host_keys import StoredKey, discard, new_key, pending_keys, usable_keys
 from caserver.client.machine import describe_machine
 from caserver.common.environment import Clock, Entropy, epoch_seconds
-from caserver.pki.certificates import format_time
+from caserver.common.text.times import format_time
 from caserver.pki.host_proof import SKEW_MAX, credential_of, make_proof, wanted_time
 
 PATH = "/v1/acl/join"

@@ -1,26 +1,24 @@
-"""Clock, randomness and worker threads: the only sources of time, random numbers and threads in the program.
+"""Clock, randomness and worker threads: with ``workers``, the only sources of time, random numbers and threads in the program.
 
 ``server.daemon`` creates them and passes them down. Tests and the simulator pass their own, and so run the real code in virtual
 time. ``tests/unit/architecture_test.py`` refuses other uses of these modules.
+
+Nearly every module names these types, so this one loads asyncio and the certificate library only at their first use.
 """
 
 from __future__ import annotations
 
-import asyncio
 import random
 import secrets
-import threading
 import time
-from collections.abc import Awaitable, Callable
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
 from functools import cache
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
-
-from caserver.common.key_types import CURVES, PrivateKey
+if TYPE_CHECKING:
+    from caserver.common.key_types import PrivateKey
 
 T = TypeVar("T")
 
@@ -82,10 +80,14 @@ class SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         """Wait."""
+        import asyncio  # noqa: PLC0415 - see above
+
         await asyncio.sleep(seconds)
 
     def timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
         """Return ``asyncio.timeout``."""
+        import asyncio  # noqa: PLC0415 - see above
+
         return asyncio.timeout(seconds)
 
 
@@ -102,42 +104,13 @@ class SystemEntropy:
 
     def private_key(self, kind: str, bits: int) -> PrivateKey:
         """Create an EC or RSA key."""
+        from cryptography.hazmat.primitives.asymmetric import ec, rsa  # noqa: PLC0415 - see above
+
+        from caserver.common.key_types import CURVES  # noqa: PLC0415
+
         if kind == "rsa":
             return rsa.generate_private_key(public_exponent=65537, key_size=bits)
         return ec.generate_private_key(CURVES[bits])
-
-
-class ThreadWorkers:
-    """A pool of threads."""
-
-    def __init__(self, count: int) -> None:
-        self._pool = ThreadPoolExecutor(max_workers=count, thread_name_prefix="worker")
-
-    async def run(self, function: Callable[..., T], *args: object) -> T:
-        """Run ``function(*args)`` in a thread."""
-        return await asyncio.get_running_loop().run_in_executor(self._pool, function, *args)
-
-    def close(self) -> None:
-        """Close the pool without waiting for running calls."""
-        self._pool.shutdown(wait=False, cancel_futures=True)
-
-
-class DetachedWorkers:
-    """Runs each function in a thread of its own. Unlike with a pool, the process ends even if a call hangs."""
-
-    async def run(self, function: Callable[..., T], *args: object) -> T:
-        """Run ``function(*args)`` in a new thread."""
-        future: Future[T] = Future()
-        future.set_running_or_notify_cancel()
-
-        def call() -> None:
-            try:
-                future.set_result(function(*args))
-            except Exception as exc:  # noqa: BLE001 - the caller gets it
-                future.set_exception(exc)
-
-        threading.Thread(target=call, name="detached", daemon=True).start()
-        return await asyncio.wrap_future(future)
 
 
 class InlineWorkers:
@@ -157,65 +130,6 @@ def release() -> str:
         return version("caserver")
     except PackageNotFoundError:
         return "unknown"
-
-
-def shielded(event: Awaitable[T]) -> asyncio.Future[T]:
-    """Return a future that ends like ``event``, and can be cancelled without it.
-
-    From Python 3.14 on, ``asyncio.shield`` logs a later exception of ``event`` as an error, even if its owner handles it.
-    """
-    inner = asyncio.ensure_future(event)
-    if inner.done():
-        return inner
-    outer: asyncio.Future[T] = inner.get_loop().create_future()
-
-    def pass_on(_: object) -> None:
-        error = None if inner.cancelled() else inner.exception()
-        if inner.cancelled() or outer.cancelled():
-            outer.cancel()
-        elif error is not None:
-            outer.set_exception(error)
-        else:
-            outer.set_result(inner.result())
-
-    inner.add_done_callback(pass_on)
-    outer.add_done_callback(lambda _: inner.remove_done_callback(pass_on))
-    return outer
-
-
-async def first(*awaitables: Awaitable[object]) -> asyncio.Future[Any]:
-    """Wait for the first of several events and return its future; the others are cancelled and awaited.
-
-    If several end at once, the earliest argument wins. Raises the exception of any that failed. An argument that must
-    survive needs ``shielded``.
-    """
-    futures = [asyncio.ensure_future(each) for each in awaitables]
-    try:
-        ended, _ = await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for future in futures:
-            future.cancel()
-        await asyncio.wait(futures)
-    failures = [failure for each in futures if not each.cancelled() and (failure := each.exception()) is not None]
-    if failures:
-        for other in failures[1:]:
-            failures[0].add_note(f"at the same time: {other!r}")
-        raise failures[0]
-    winner = next(each for each in futures if each in ended)
-    winner.result()  # raises if somebody else cancelled it
-    return winner
-
-
-async def within(clock: Clock, seconds: float, awaitable: Awaitable[T]) -> T:
-    """Await with a timeout on ``clock``; TimeoutError once it passes, and ``awaitable`` is cancelled."""
-    async with clock.timeout(seconds):
-        return await awaitable
-
-
-async def wait_at_most(clock: Clock, seconds: float, awaitable: Awaitable[object]) -> None:
-    """Like ``within``, but return when the time is over."""
-    with suppress(TimeoutError):
-        await within(clock, seconds, awaitable)
 
 
 def epoch_seconds(clock: Clock) -> int:

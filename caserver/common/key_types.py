@@ -1,4 +1,4 @@
-"""The types of private keys. They stand apart from ``environment``, so that reading a certificate does not load asyncio."""
+"""The types of private keys, and the curves that they may have."""
 
 from __future__ import annotations
 

@@ -26,6 +26,7 @@ from msgspec import Struct
 from caserver.common.key_types import PrivateKey
 from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.quoting import printable
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.former import keep_names
 from caserver.pki import keys
@@ -221,12 +222,6 @@ def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
         return False
     return True
-
-
-def format_time(instant: datetime | float) -> str:
-    """Format a UTC time, or seconds since the epoch, as ``2026-01-31T12:00:00Z``."""
-    moment = instant if isinstance(instant, datetime) else datetime.fromtimestamp(instant, UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%SZ}"
 
 
 class CertificateFacts(Struct, frozen=True):

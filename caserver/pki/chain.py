@@ -16,6 +16,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.x509.oid import ExtensionOID
 from msgspec import Struct
 
+from caserver.common.text.times import format_time
 from caserver.errors import ProviderRefused
 from caserver.pki import certificates
 from caserver.pki.certificates import (
@@ -23,7 +24,6 @@ from caserver.pki.certificates import (
     LEAF_KEY_USAGE,
     LeafTemplate,
     extension,
-    format_time,
     is_issued_by,
     load_certificate,
     public_key_der,

@@ -19,10 +19,11 @@ from caserver.common.text.fields import ROOT_ID_SHOWN, Secret
 from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.pem import NO_PEM
 from caserver.common.text.quoting import last_argument
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
 from caserver.pki.carried_path import certifies, in_one_path
-from caserver.pki.certificates import extension, format_time, key_id, load_certificate, public_key_der, uri_sans
+from caserver.pki.certificates import extension, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
 from caserver.pki.checks import SKEW_MAX, Check, check_clock, check_service_names  # noqa: F401 - releases had all here
 from caserver.pki.csr import read_csr

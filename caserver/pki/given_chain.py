@@ -12,11 +12,11 @@ from msgspec import Struct
 
 from caserver.common.text import forms
 from caserver.common.text.fields import format_go_duration
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki import keys
 from caserver.pki.certificates import (
     extension,
-    format_time,
     is_issued_by,
     key_id,
     load_certificate,

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.pki.certificates import format_time
+from caserver.common.text.times import format_time
 from caserver.pki.jws import NotVerified, proven, signed
 from caserver.pki.keys import public_key_der
 

@@ -16,7 +16,7 @@ from caserver.pki.serials import SERIAL_BYTES, serial_from
 from caserver.server.daemon.process import collect_garbage_rarely
 from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership
-from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE
+from caserver.server.raft.storage.file_names import SNAPSHOT_FILE
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.commands import Command, ExpireLeaves, IssueLeaves

@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping
 
-from caserver.common.environment import Clock, SystemEntropy, ThreadWorkers
+from caserver.common.environment import Clock, SystemEntropy
+from caserver.common.workers import ThreadWorkers
 from caserver.server.providers.ports import ProviderFactory
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal

@@ -15,8 +15,9 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.probe import Probe
-from caserver.common.environment import DetachedWorkers, SystemClock
+from caserver.common.environment import SystemClock
 from caserver.common.net.unix_socket import UnixSocket
+from caserver.common.workers import DetachedWorkers
 from caserver.host.workload.attestation import ServedSocket, of_everyone
 from caserver.host.workload.check import GRACE, Check
 from caserver.host.workload.files import write_files

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.ports import Committed
-from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.data_dir import Marker
+from caserver.server.raft.storage.file_names import MARKER_FILE
 from caserver.server.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
 from tests.fault.raft_simulation_test import Chaos
 from tests.testkit.doubles.memory_disk import MemoryDisk

@@ -16,9 +16,10 @@ from typing import cast
 
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.entries import Entry
-from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
-from caserver.server.raft.storage.journal import _MAGIC, JOURNAL_FILE, Contents, block_at
-from caserver.server.raft.storage.snapshot_file import HEAD_BYTES, SNAPSHOT_FILE
+from caserver.server.raft.storage.data_dir import Marker
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, MARKER_FILE, SNAPSHOT_FILE
+from caserver.server.raft.storage.journal import _MAGIC, Contents, block_at
+from caserver.server.raft.storage.snapshot_file import HEAD_BYTES
 from caserver.server.raft.storage.snapshot_file import decode as decode_snapshot
 from caserver.server.state.stored.sealed import KEY_ID_BYTES
 

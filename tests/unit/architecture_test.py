@@ -71,6 +71,8 @@ ROOMS = {
         "telemetry",
         "net",
         "backoff",
+        "awaiting",
+        "workers",
         "environment",
         "key_types",
         "text",
@@ -102,13 +104,14 @@ CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_co
 AMBIENT_OWNERS = {
     "caserver.cli.colour",  # its random word never appears in the output
     "caserver.cli.waiting",  # commands take its function as an argument, so tests pass their own
-    "caserver.client.client",  # small commands must not load the environment with its certificate library
+    "caserver.client.client",  # small commands must not load the environment
     "caserver.client.condition",
     "caserver.client.connect_errors",  # shows the day of the clock that OpenSSL reads
     "caserver.client.tunnel",  # opens real sockets, which the simulator replaces
     "caserver.client.runtime",  # services without an event loop use it
     "caserver.client.workload_api",
     "caserver.common.environment",
+    "caserver.common.workers",
     "caserver.server.providers.pkcs11.module",  # a process of its own, which must end while a call hangs
     "caserver.server.raft.seam",
     "caserver.server.raft.thread",
@@ -343,7 +346,7 @@ def test_former_formats_have_few_entry_points() -> None:
     assert {name for name in users if "first_release" not in name} == {
         "caserver.cli.migrate",
         "caserver.cli.recover",
-        "caserver.server.node.snapshots",
+        "caserver.server.node.snapshot_state",
     }
 
 

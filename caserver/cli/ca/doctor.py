@@ -16,6 +16,7 @@ from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import counted, format_flag, left, show, with_short_remedies
 from caserver.cli.style import is_released
+from caserver.common.net.host_port import PORT_MAX
 from caserver.common.text.fields import Secret
 from caserver.pki.checks import Check, as_documents
 
@@ -128,7 +129,6 @@ def _server_name(parsed: Parsed) -> str:
 
 def _probe(parsed: Parsed) -> Probe:
     from caserver.client.probe import Probe  # noqa: PLC0415 - as above
-    from caserver.server.config.servers import PORT_MAX  # noqa: PLC0415
 
     host, _, port = parsed.text("tls").rpartition(":")
     if "/" in host or not (port.isdecimal() and 0 < int(port) <= PORT_MAX):  # the system would wrap a larger one

@@ -34,6 +34,7 @@ from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.times import format_time
 
 _STATUS = "/v1/connect/ca/status"
 _FAILURE = "Error querying the status of the CA"
@@ -116,7 +117,7 @@ def _show_released(answer: Answer, shown: str, *, as_json: bool) -> str:
 
 def _timed(line: str, answer: Answer) -> str:
     now = server_now(answer.headers)
-    return f"{now:%Y-%m-%dT%H:%M:%SZ} {line}" if now else line
+    return f"{format_time(now)} {line}" if now else line
 
 
 def _is_refusal(failure: CommandFailed) -> bool:

@@ -18,8 +18,8 @@ from caserver.client.model.leaves import Held, Service
 from caserver.client.model.roots import STEP, KnownCA, ca_of, followed, handed_over
 from caserver.client.model.stored import from_trust, revised, to_trust
 from caserver.client.model.trust import Stamp
+from caserver.common.text.times import format_time
 from caserver.pki.bundle_list import BundleList
-from caserver.pki.certificates import format_time
 
 _NO_ROOTS, _NO_CA = TrustBundle("", ()), KnownCA("")
 

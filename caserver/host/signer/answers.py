@@ -23,7 +23,7 @@ import structlog
 from caserver.client.client import ClientError, UnexpectedResponse
 from caserver.client.feed import BATCH_MAX
 from caserver.client.leaf import Leaf
-from caserver.common.environment import wait_at_most
+from caserver.common.awaiting import wait_at_most
 from caserver.host.signer.api import KubernetesError
 from caserver.host.signer.objects import GROUP, REQUESTS, Pod, pod_event, verdict
 from caserver.host.signer.orders import Denial, Result, Signed, check_pod, check_request, order_for, read_result

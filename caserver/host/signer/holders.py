@@ -18,7 +18,7 @@ import structlog
 from msgspec import Struct
 
 from caserver.client.client import ClientError
-from caserver.common.environment import first, wait_at_most
+from caserver.common.awaiting import first, wait_at_most
 from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.roots import Roots
 

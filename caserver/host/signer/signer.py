@@ -11,7 +11,8 @@ import structlog
 from caserver.client.client import Answer
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
-from caserver.common.environment import DetachedWorkers, Workers, first
+from caserver.common.awaiting import first
+from caserver.common.environment import Workers
 from caserver.common.telemetry.metrics import (
     SIGNER_ANSWERS,
     SIGNER_PROBLEM,
@@ -20,6 +21,7 @@ from caserver.common.telemetry.metrics import (
     Reading,
     prometheus,
 )
+from caserver.common.workers import DetachedWorkers
 from caserver.host.signer.answers import Answers
 from caserver.host.signer.api import Kubernetes, Transport
 from caserver.host.signer.holders import Holders
@@ -28,7 +30,8 @@ from caserver.host.signer.part import Dependencies
 from caserver.host.signer.roots import Roots
 from caserver.host.signer.settings import Settings
 from caserver.host.signer.watch import Watch
-from caserver.host.workload.access import check_tls, configure_logs, credentials_of, servers_of
+from caserver.host.workload.access import check_tls, credentials_of, servers_of
+from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.pages import Pages, serve_pages
 
 EXIT_FAILED = 1

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Protocol
 
 from msgspec import Struct
 
@@ -16,8 +14,6 @@ from caserver.client.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.leaf import Identities
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
-from caserver.common.environment import SystemClock
-from caserver.common.telemetry import logs
 from caserver.errors import InvalidConfig
 
 KEY_FILE = "host.key"  # in the state directory
@@ -63,34 +59,6 @@ class Access(Struct, frozen=True):
     host: str = ""  # names the join string that it applied last
     follows: bool = False  # whether it learns the servers from the cluster
     inherited: tuple[str, ...] = ()  # hashes of leaves from before the join; another machine may have their keys
-
-
-class Logged(Protocol):
-    """The settings of a process that concern its log."""
-
-    @property
-    def access(self) -> Access:
-        """Its token never appears."""
-
-    @property
-    def log_level(self) -> str:
-        """The lowest level."""
-
-    @property
-    def log_json(self) -> bool:
-        """Whether lines are JSON."""
-
-
-def configure_logs(settings: Logged) -> None:
-    """Log as the settings say, and never the token."""
-    token = settings.access.client.token
-    logs.configure(
-        level=settings.log_level,
-        as_json=settings.log_json,
-        node=socket.gethostname(),
-        clock=SystemClock(),
-        secrets=() if token is None else (token,),
-    )
 
 
 def leaf_hashes(identities: Identities) -> tuple[str, ...]:

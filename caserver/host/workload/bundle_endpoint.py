@@ -16,7 +16,8 @@ from msgspec import Struct
 
 from caserver.client.client import Answer, ClientError
 from caserver.client.leaf import Identities
-from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Workers
 from caserver.common.net.listening import Listening
 from caserver.host.workload.attestation import Source
 from caserver.host.workload.pages import LIMITS, TEXT, Reply, serve_replies

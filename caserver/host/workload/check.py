@@ -27,8 +27,9 @@ from caserver.client.effect import Chain, Roots, Tags, path_of
 from caserver.client.leaf import Leaf
 from caserver.client.model.leaves import names_of
 from caserver.client.probe import Handshake, UnusableIdentity
+from caserver.common.awaiting import wait_at_most
 from caserver.common.backoff import Backoff
-from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Secret
 from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Given, read_given, write_given

@@ -21,8 +21,9 @@ from dataclasses import dataclass
 
 import structlog
 
+from caserver.common.awaiting import wait_at_most, within
 from caserver.common.backoff import Backoff
-from caserver.common.environment import Clock, SystemClock, wait_at_most, within
+from caserver.common.environment import Clock, SystemClock
 from caserver.host.workload.programs import start_problem
 
 Command = tuple[str, ...]

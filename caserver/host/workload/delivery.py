@@ -22,8 +22,10 @@ from caserver.client.effect import Chain, Roots
 from caserver.client.leaf import Foreign, Identities, Leaf, TrustBundle
 from caserver.client.model.answer import fingerprint
 from caserver.client.reports import SOON
-from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Workers
 from caserver.common.text.text_files import Unreadable
+from caserver.common.text.times import format_time
 from caserver.host.workload.attestation import Source
 from caserver.host.workload.commands import Command, Commands
 from caserver.host.workload.files import (
@@ -39,7 +41,6 @@ from caserver.host.workload.files import (
     written_version,
 )
 from caserver.host.workload.settings import Workload
-from caserver.pki.certificates import format_time
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
 HANGS_AFTER = 10.0  # seconds

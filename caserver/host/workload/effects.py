@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING
 
 from caserver.client.effect import Chain, Effect, History, Roots, first_of, is_failure
 from caserver.client.leaf import Identities
-from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Workers
 from caserver.host.workload.commands import PAUSE, Commands, Progress
 from caserver.host.workload.delivery import Delivery
 from caserver.host.workload.given import Given, given_files

@@ -34,10 +34,10 @@ from caserver.client.state_file import read_state
 from caserver.common.environment import epoch_seconds
 from caserver.common.files import read_regular, replacing
 from caserver.common.join_string import NEW_ONE, JoinString
+from caserver.common.text.times import format_time
 from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, leaf_hashes
 from caserver.host.workload.settings import Settings
 from caserver.pki.ca_list import fingerprint
-from caserver.pki.certificates import format_time
 from caserver.pki.host_proof import wanted_time
 
 _JOINED = "joined.json"

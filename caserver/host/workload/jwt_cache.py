@@ -20,7 +20,8 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.leaf import Identities
 from caserver.client.model.clocks import Now
 from caserver.client.servers import is_unknown_token
-from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidRequest, PermissionDenied, Unavailable
 from caserver.host.workload.attestation import Source

@@ -31,8 +31,9 @@ from caserver.client.probe import Probe
 from caserver.client.reports import Reporter
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, Servers, is_outage
+from caserver.common.awaiting import first, wait_at_most, within
 from caserver.common.backoff import Backoff
-from caserver.common.environment import DetachedWorkers, Workers, first, wait_at_most, within
+from caserver.common.environment import Workers
 from caserver.common.net.service_manager import notify, release_reloads
 from caserver.common.telemetry.metrics import (
     WORKLOAD_COMMANDS,
@@ -42,6 +43,7 @@ from caserver.common.telemetry.metrics import (
     Reading,
     prometheus,
 )
+from caserver.common.workers import DetachedWorkers
 from caserver.errors import InvalidConfig
 from caserver.host.workload.access import (
     Access,
@@ -49,7 +51,6 @@ from caserver.host.workload.access import (
     HostKey,
     JoinedHost,
     check_tls,
-    configure_logs,
     credentials_of,
     leaf_hashes,
     servers_of,
@@ -57,6 +58,7 @@ from caserver.host.workload.access import (
 from caserver.host.workload.commands import Command, Commands, execute
 from caserver.host.workload.delivery import CHECK, Delivery
 from caserver.host.workload.effects import Effects
+from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.restart import recall, recall_in_time, remember
 from caserver.host.workload.settings import Settings, Workload
 from caserver.host.workload.sockets import Sockets

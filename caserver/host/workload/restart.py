@@ -11,7 +11,8 @@ from pathlib import Path
 from caserver.client.leaf import Identities
 from caserver.client.model.stored import Files, recalled
 from caserver.client.state_file import read_state, write_state
-from caserver.common.environment import Clock, Workers, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock, Workers
 from caserver.host.workload.delivery import HANGS_AFTER
 from caserver.host.workload.files import is_unchanged, opened, read_files, read_foreign, written_revision
 from caserver.host.workload.given import delete_unused

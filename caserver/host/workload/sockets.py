@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 import msgspec
 import structlog
 
-from caserver.common.environment import Clock, Workers, wait_at_most, within
+from caserver.common.awaiting import wait_at_most, within
+from caserver.common.environment import Clock, Workers
 from caserver.common.files import make_room, read_regular, replacing
 from caserver.common.net.unix_socket import Inode, UnixSocket
 from caserver.host.workload.attestation import ServedSocket, Source, of_everyone, of_users

@@ -15,7 +15,7 @@ from functools import cache, partial, wraps
 
 from msgspec.structs import replace
 
-from caserver.common.environment import within
+from caserver.common.awaiting import within
 from caserver.errors import NotInitialized, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import Call, Key, NodeView, Reply

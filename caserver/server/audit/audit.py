@@ -15,8 +15,9 @@ from typing import Any, TypeVar
 from msgspec.structs import asdict
 
 from caserver.common.environment import Clock
+from caserver.common.text.times import format_time
 from caserver.errors import CommitFailed, Unavailable
-from caserver.pki.certificates import format_time, serial_text
+from caserver.pki.certificates import serial_text
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
 from caserver.server.audit.changes import ROUTINE, described

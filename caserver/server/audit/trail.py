@@ -13,7 +13,8 @@ import contextlib
 
 import structlog
 
-from caserver.common.environment import Clock, Workers, shielded, within
+from caserver.common.awaiting import shielded, within
+from caserver.common.environment import Clock, Workers
 from caserver.errors import Unavailable
 from caserver.server.audit.chain import record
 from caserver.server.audit.file import AuditFile

@@ -18,8 +18,9 @@ from typing import Any
 import structlog
 from msgspec import structs
 
+from caserver.common.awaiting import first
 from caserver.common.backoff import Backoff
-from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds, first
+from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import (
     CaserverError,
     ConnectDisabled,

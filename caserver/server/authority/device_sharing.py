@@ -14,7 +14,8 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 
-from caserver.common.environment import Clock, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.cluster import DeviceUse, ReadDeviceUse

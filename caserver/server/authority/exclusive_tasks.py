@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from caserver.common.environment import Clock, first, shielded, within
+from caserver.common.awaiting import first, shielded, within
+from caserver.common.environment import Clock
 from caserver.errors import CommitFailed, ProviderUnavailable
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log

@@ -11,7 +11,8 @@ from functools import partial
 import structlog
 from msgspec import UNSET, structs
 
-from caserver.common.environment import Clock, Entropy, epoch_seconds, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.fields import fault_text
 from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans

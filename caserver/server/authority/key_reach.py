@@ -12,7 +12,8 @@ from typing import Any
 
 import structlog
 
-from caserver.common.environment import Clock, shielded, wait_at_most, within
+from caserver.common.awaiting import shielded, wait_at_most, within
+from caserver.common.environment import Clock
 from caserver.errors import CaserverError, DeviceBusy, InvalidConfig, NotLeader, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.device_sharing import DeviceSharing

@@ -10,13 +10,14 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.net.host_port import PORT_MAX
 from caserver.common.net.unix_socket import PATH_MAX, SCHEME, UnixSocket
 from caserver.common.settings.ownership import read_group, read_mode, read_user
 from caserver.common.text.fields import Fields
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6, is_loopback, read_hosts
 from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
-from caserver.server.config.servers import FORWARD_PORT, PORT_MAX, SERVER_PORT, Peer
+from caserver.server.config.servers import FORWARD_PORT, SERVER_PORT, Peer
 
 HTTP_PORT: int = DEFAULTS["ports.http"]
 HTTPS_PORT: int = DEFAULTS["ports.https"]

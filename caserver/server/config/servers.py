@@ -8,6 +8,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.net.host_port import PORT_MAX
 from caserver.common.settings.sources import excess_mode
 from caserver.common.text.fields import Fault, Fields, Secret
 from caserver.common.text.quoting import last_argument
@@ -21,7 +22,6 @@ from caserver.server.keys.keyring import decode_secret
 
 SERVER_PORT: int = DEFAULTS["ports.server"]
 FORWARD_PORT: int = DEFAULTS["ports.forward"]
-PORT_MAX = 65535
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62})")
 _NAME_REMEDY = "use up to 63 letters, digits, dots, hyphens and underscores"
 

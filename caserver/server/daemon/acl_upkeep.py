@@ -17,7 +17,8 @@ from pathlib import Path
 import structlog
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, Workers, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import CaserverError

@@ -18,7 +18,8 @@ from typing import Any
 
 import structlog
 
-from caserver.common.environment import Clock, Workers, first, within
+from caserver.common.awaiting import first, within
+from caserver.common.environment import Clock, Workers
 from caserver.common.files import replacing
 from caserver.errors import CaserverError, Corrupt, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
@@ -27,7 +28,8 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, content, series_in
 from caserver.server.operations.request import Answer, Request
-from caserver.server.raft.storage.data_dir import DATA_FILES, FIRST_STATE, marker_hint
+from caserver.server.raft.storage.data_dir import marker_hint
+from caserver.server.raft.storage.file_names import DATA_FILES, FIRST_STATE
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState
 

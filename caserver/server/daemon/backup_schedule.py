@@ -14,10 +14,11 @@ from typing import TypeVar
 
 import structlog
 
+from caserver.common.awaiting import first
 from caserver.common.backoff import RetryTimer
-from caserver.common.environment import Clock, Workers, first
+from caserver.common.environment import Clock, Workers
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
-from caserver.pki.certificates import format_time
 from caserver.server.acl.permissions import Caller
 from caserver.server.audit.trail import Trail
 from caserver.server.config.snapshot_settings import SnapshotSettings

@@ -13,7 +13,8 @@ from contextlib import suppress
 
 import structlog
 
-from caserver.common.environment import Clock, first, release, within
+from caserver.common.awaiting import first, within
+from caserver.common.environment import Clock, release
 from caserver.server.authority.leaves.checks import answer
 
 BUSY = 400  # checks within a second that start the child

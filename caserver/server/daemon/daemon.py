@@ -17,17 +17,11 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from caserver.common.environment import (
-    DetachedWorkers,
-    SystemClock,
-    SystemEntropy,
-    ThreadWorkers,
-    first,
-    shielded,
-    wait_at_most,
-)
+from caserver.common.awaiting import first, shielded, wait_at_most
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, raise_limit
 from caserver.common.net.service_manager import notify, release_reloads
+from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.server.api.serving.server import ApiServer
 from caserver.server.config.agent_config import AgentConfig

@@ -16,8 +16,8 @@ from pathlib import Path
 import structlog
 
 from caserver.common.environment import Entropy
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.pki.certificates import format_time
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.backup_guard import OwnBackups, refuse_used_folder
 from caserver.server.daemon.own_secret import SECRET_FILE, keyring_of, known_keyring
@@ -28,12 +28,12 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import Meta, read
-from caserver.server.node.snapshots import verified
+from caserver.server.node.snapshot_checks import verified
 from caserver.server.node.unpacking import open_snapshot
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage import recovery
-from caserver.server.raft.storage.data_dir import FIRST_STATE
 from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.file_names import FIRST_STATE
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL

@@ -11,7 +11,7 @@ from datetime import datetime
 import structlog
 
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.pki.certificates import format_time
+from caserver.common.text.times import format_time
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.servers import Degradation, Readiness
 from caserver.server.authority.upkeep.forecast import in_order, notice

@@ -9,7 +9,9 @@ import os
 from contextlib import AsyncExitStack, closing
 from typing import TYPE_CHECKING
 
-from caserver.common.environment import Clock, DetachedWorkers, Entropy, ThreadWorkers, Workers, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.server.audit.file import AuditFile
 from caserver.server.audit.trail import Trail
 from caserver.server.config.agent_config import AgentConfig

@@ -15,8 +15,8 @@ from caserver.common.text.text_files import decode
 from caserver.errors import Corrupt
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.keys.keyring import SECRET_BYTES, Keyring, decode_secret
-from caserver.server.raft.storage.data_dir import DATA_FILES
 from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.file_names import DATA_FILES
 
 SECRET_FILE = "cluster_secret"  # noqa: S105 - the name of a file
 

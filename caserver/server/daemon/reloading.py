@@ -14,9 +14,10 @@ from typing import Protocol
 import structlog
 from msgspec.structs import fields, replace
 
-from caserver.common.environment import Clock, Workers, shielded
+from caserver.common.awaiting import shielded
+from caserver.common.environment import Clock, Workers
+from caserver.common.text.times import format_time
 from caserver.errors import Corrupt, InvalidConfig, ReloadFailed
-from caserver.pki.certificates import format_time
 from caserver.server.api.documents.agent import KeptSetting, Reloaded
 from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.daemon.endpoints import Endpoints, read_endpoints, tls_stamp

@@ -24,7 +24,7 @@ from caserver.common.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
-from caserver.server.node.snapshots import verify
+from caserver.server.node.snapshot_checks import verify
 from caserver.server.operations.cluster import NewestBackup
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.inheritance import author

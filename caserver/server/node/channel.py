@@ -24,7 +24,7 @@ import msgspec
 import structlog
 from aiohttp import hdrs, web
 
-from caserver.common.environment import shielded
+from caserver.common.awaiting import shielded
 from caserver.common.net.host_port import host_port
 from caserver.common.net.listening import Limits
 from caserver.common.net.web_server import WebServer

@@ -9,7 +9,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
-from caserver.common.environment import Clock, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, PermissionDenied
 from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, recorded

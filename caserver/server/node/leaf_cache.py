@@ -29,7 +29,8 @@ import structlog
 from immutables import Map
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, Entropy, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller, Permission

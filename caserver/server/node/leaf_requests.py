@@ -15,7 +15,8 @@ from typing import Any
 
 from msgspec import UNSET, Struct, UnsetType
 
-from caserver.common.environment import Clock, Entropy, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock, Entropy
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import sec1_pem, service_key

@@ -8,32 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
 from collections.abc import Callable, Mapping
 
 import structlog
 from immutables import Map
-from msgspec import Struct, structs
+from msgspec import structs
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
+from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.restoration import require_keys
 from caserver.server.authority.rotation.barred_roots import checked_restore
 from caserver.server.keys.sealed_values import SnapshotKeys
-from caserver.server.node import archive
 from caserver.server.node.archive import Making, Server
+from caserver.server.node.snapshot_checks import Verified, verify
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
 from caserver.server.state.log import Log
-from caserver.server.state.machine.codec import Keep, decode_state, encode_state
+from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
-from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.login import HOST_METHOD, Host
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.sealed import NONCE_BYTES, Sealed, sealed_key_id
+from caserver.server.state.stored.sealed import NONCE_BYTES
 from caserver.server.state.views.restore_report import RestoreReport, restore_report
 
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
@@ -41,15 +39,6 @@ _REQUEST_ID_BYTES = 16
 _LOGGED_MAX = 100  # effects of one restore
 
 _log = structlog.get_logger("caserver.node.snapshots")
-
-
-class Verified(Struct, frozen=True):
-    """A snapshot that this server can restore."""
-
-    meta: archive.Meta
-    encoded: bytes
-    state: CAState
-    key_ids: tuple[str, ...]  # of the cluster secrets that it needs
 
 
 class Backups:
@@ -160,56 +149,3 @@ class Backups:
 
 def _is_reported(item: Token | Host) -> bool:
     return isinstance(item, Host) or item.auth_method != HOST_METHOD
-
-
-def decoded(encoded: bytes, keep: Keep = None) -> tuple[bytes, CAState]:
-    """Return the state of a snapshot of any release, in today's encoding and as a value; InvalidArchive."""
-    from caserver.server.imports.first_release.states import current_backup  # noqa: PLC0415 - few starts need it
-
-    try:
-        encoded = current_backup(encoded)
-        return encoded, decode_state(encoded, keep)
-    except Corrupt as exc:
-        raise InvalidArchive(f"the state in the snapshot cannot be read: {exc}") from exc
-    except MemoryError:
-        raise archive.too_little_memory() from None
-
-
-def verify(data: bytes, keys: SnapshotKeys, keep: Keep = lambda _: False) -> Verified:
-    """Check a snapshot completely; InvalidArchive. ``keep`` little: to free many tokens stops all threads."""
-    return verified(*archive.read(io.BytesIO(data)), keys, keep)
-
-
-def verified(meta: archive.Meta, encoded: bytes, keys: SnapshotKeys, keep: Keep = None) -> Verified:
-    """Check the seal and the state of an unpacked snapshot; InvalidArchive."""
-    _check_seal(meta.seal, encoded, keys)
-    encoded, state = decoded(encoded, keep)
-    if state.active_root is None:
-        raise InvalidArchive("the snapshot contains no CA, because it was saved before there was one; use another one")
-    key_ids = keys_in_state(state)
-    unknown = sorted(key_ids - set(keys.key_ids))
-    if unknown:
-        raise _unknown_key(", ".join(unknown), keys)
-    for name, value in sealed_values(state).items():
-        try:
-            keys.verify(name, value)
-        except Corrupt as exc:
-            raise InvalidArchive(f"the secret {name} in the snapshot cannot be opened: {exc}") from exc
-    return Verified(meta, encoded, state, tuple(sorted(key_ids)))
-
-
-def _check_seal(seal: Sealed, encoded: bytes, keys: SnapshotKeys) -> None:
-    if not seal:
-        raise InvalidArchive("the snapshot has no seal: caserver did not save it, or it was altered")
-    if sealed_key_id(seal) not in keys.key_ids:
-        raise _unknown_key(sealed_key_id(seal), keys)
-    if not keys.is_seal_of(seal, encoded):
-        raise InvalidArchive("the seal does not match the snapshot: it was altered after it was saved; use another one")
-
-
-def _unknown_key(key: str, keys: SnapshotKeys) -> InvalidArchive:
-    return InvalidArchive(
-        f"the snapshot is sealed with key {key}, but cluster_secret has only "
-        f"{', '.join(keys.key_ids)}: list the secret of the cluster that saved it after the current one on every "
-        "server, reload them, and restore again"
-    )

@@ -14,7 +14,8 @@ from functools import cached_property
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, epoch_seconds, shielded, within
+from caserver.common.awaiting import shielded, within
+from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
 from caserver.server.node.receipts import Receipts
 from caserver.server.state.log import Log

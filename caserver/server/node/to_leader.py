@@ -15,8 +15,9 @@ from typing import Any, Protocol
 
 import msgspec
 
+from caserver.common.awaiting import first, shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
-from caserver.common.environment import Clock, Entropy, first, shielded, wait_at_most, within
+from caserver.common.environment import Clock, Entropy
 from caserver.errors import (
     CaserverError,
     CommitFailed,

@@ -19,7 +19,8 @@ import structlog
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, Entropy, InlineWorkers, ThreadWorkers, release
+from caserver.common.environment import Clock, Entropy, InlineWorkers, release
+from caserver.common.workers import ThreadWorkers
 from caserver.errors import Corrupt, NotLeader, Unavailable
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import FIRST_FRAMES, Membership

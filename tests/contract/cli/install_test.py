@@ -22,7 +22,8 @@ from caserver.common.settings.document import read
 from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.keys.keyring import Keyring, decode_secret
-from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.data_dir import Marker
+from caserver.server.raft.storage.file_names import MARKER_FILE
 from tests.contract.cli.init_test import PORTS, sourced
 from tests.testkit.processes.cluster import agent_command, free_ports, wait_for
 

@@ -18,7 +18,7 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, series_in
 from caserver.server.operations.ca import RotateRoot
-from caserver.server.raft.storage.data_dir import FIRST_STATE, MARKER_FILE
+from caserver.server.raft.storage.file_names import FIRST_STATE, MARKER_FILE
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.model import CAState
 from tests.features.backups.schedule_test import Disk, files, newest, started

@@ -21,7 +21,7 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.backup_files import BackupFiles
-from caserver.server.node.snapshots import verify
+from caserver.server.node.snapshot_checks import verify
 from caserver.server.operations.ca import ChangeDenial, DistrustRoot, MakeCSR, RotateRoot, SignLeaves, WithdrawRoot
 from caserver.server.state.machine.codec import decode_state
 from caserver.server.state.stored.acl import Token

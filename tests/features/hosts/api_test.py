@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from caserver.client import Client, ClientSettings
 from caserver.client.login import HostLogin, Login
-from caserver.pki.certificates import format_time
+from caserver.common.text.times import format_time
 from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
 from caserver.server.state.stored.commands import SetHost

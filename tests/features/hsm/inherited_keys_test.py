@@ -18,7 +18,7 @@ from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.releases import Release
 from caserver.server.keys.sealed_values import SnapshotKeys
-from caserver.server.node.snapshots import verify
+from caserver.server.node.snapshot_checks import verify
 from caserver.server.operations.ca import (
     AbandonCleanup,
     DistrustRoot,

@@ -24,7 +24,7 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import encoded_state, unpack
 from caserver.server.node.frames import decode_request, encode_answer
-from caserver.server.node.snapshots import verified
+from caserver.server.node.snapshot_checks import verified
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.ports import CLOCK_SKEW_MAX, Committed, KeyReport, Leadership, NotCommitted
 from caserver.server.raft.status import PeerStatus, RaftStatus

@@ -12,8 +12,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 from msgspec.structs import replace
 
-from caserver.common.environment import SystemClock, SystemEntropy, ThreadWorkers
+from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.common.text.fields import Secret
+from caserver.common.workers import ThreadWorkers
 from caserver.pki.certificates import describe
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der

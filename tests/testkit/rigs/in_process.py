@@ -14,8 +14,9 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
-from caserver.common.environment import Clock, DetachedWorkers, SystemClock, SystemEntropy
+from caserver.common.environment import Clock, SystemClock, SystemEntropy
 from caserver.common.text.fields import Secret
+from caserver.common.workers import DetachedWorkers
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.authority import Authority
 from caserver.server.config.acl_settings import ACLSettings

@@ -15,7 +15,8 @@ from caserver.cli.agent import load, load_to_run
 from caserver.cli.flags import Parsed
 from caserver.errors import InvalidConfig
 from caserver.server.keys.keyring import decode_secret
-from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.data_dir import Marker
+from caserver.server.raft.storage.file_names import MARKER_FILE
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, operator_root
 from tests.testkit.rigs.raftlab import KEYRING

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from caserver.cli import main
 from caserver.server.keys.keyring import Keyring
-from caserver.server.raft.storage.data_dir import MARKER_FILE, Marker
+from caserver.server.raft.storage.data_dir import Marker
 from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.file_names import MARKER_FILE
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.commands import Initialize
 from tests.testkit.builders.states import stored

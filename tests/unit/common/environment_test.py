@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from caserver.common.environment import first, shielded, within
+from caserver.common.awaiting import first, shielded, within
 from tests.testkit.doubles.fakes import ManualClock, settle
 
 

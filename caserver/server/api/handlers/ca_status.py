@@ -16,7 +16,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from caserver.common.environment import epoch_seconds, first, release, within
+from caserver.common.awaiting import first, within
+from caserver.common.environment import epoch_seconds, release
 from caserver.common.text.fields import go_duration
 from caserver.errors import InvalidQuery
 from caserver.pki.certificates import describe

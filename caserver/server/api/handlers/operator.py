@@ -9,8 +9,8 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
-from caserver.common.environment import first
-from caserver.common.net.host_port import host_port
+from caserver.common.awaiting import first
+from caserver.common.net.host_port import PORT_MAX, host_port
 from caserver.errors import CaserverError, InvalidRequest, NoLeader, NotFound
 from caserver.server.acl.permissions import OPERATOR_READ, Caller
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
@@ -31,7 +31,7 @@ from caserver.server.api.freshness import fresh_state
 from caserver.server.authority import key_reach
 from caserver.server.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
 from caserver.server.config.addresses import is_host, is_wildcard
-from caserver.server.config.servers import PORT_MAX, name_fault
+from caserver.server.config.servers import name_fault
 from caserver.server.operations.cluster import (
     AddPeer,
     PeersChanged,

@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import UNSET, Meta, UnsetType, convert
 
-from caserver.common.environment import wait_at_most
+from caserver.common.awaiting import wait_at_most
 from caserver.errors import NotInitialized
 from caserver.pki.certificates import load_certificate, public_key_der
 from caserver.pki.jws import public_jwk

@@ -22,7 +22,8 @@ from typing import Any
 
 import structlog
 
-from caserver.common.environment import Clock, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock
 from caserver.common.net import signs_of_life
 from caserver.common.net.listening import Address, Limits, Listening, client_of
 from caserver.common.net.open_connections import client_address

@@ -13,7 +13,8 @@ import structlog
 from immutables import Map
 from msgspec import Struct
 
-from caserver.common.environment import Clock, first, shielded, wait_at_most
+from caserver.common.awaiting import first, shielded, wait_at_most
+from caserver.common.environment import Clock
 from caserver.common.text import forms, pem, untrusted_json
 from caserver.pki.jws import USABLE_KEYS, VerifyingKey, keys_of_set, unusable_keys
 from caserver.server.authority.download import fetch

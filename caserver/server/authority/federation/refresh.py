@@ -8,10 +8,12 @@ from functools import lru_cache
 
 import structlog
 
-from caserver.common.environment import Clock, Entropy, epoch_seconds, first
+from caserver.common.awaiting import first
+from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import printable
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
-from caserver.pki.certificates import describe, format_time
+from caserver.pki.certificates import describe
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe_bundle import Owner, own_roots
 from caserver.server.acl.permissions import Caller

@@ -10,8 +10,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.text.quoting import first_few, printable
+from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, InvalidRequest
-from caserver.pki.certificates import format_time
 from caserver.pki.dns_names import template_of
 from caserver.pki.granted_names import is_address, read_address, read_dns_name
 from caserver.server.operations.grants import Names

@@ -8,8 +8,8 @@ from math import ceil
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.quoting import first_few, last_argument
+from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest
-from caserver.pki.certificates import format_time
 from caserver.pki.spiffe import check_service_name
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.grants.claims import service_claims, sharing_warnings

@@ -14,7 +14,8 @@ from urllib.parse import urlsplit
 import structlog
 from msgspec.structs import asdict, replace
 
-from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der

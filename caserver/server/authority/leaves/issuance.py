@@ -20,8 +20,10 @@ from contextlib import nullcontext
 import structlog
 from msgspec import UNSET, Struct, UnsetType, structs
 
-from caserver.common.environment import Clock, Entropy, epoch_seconds, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.pod_times import LIFETIME_MIN
+from caserver.common.text.times import format_time
 from caserver.errors import (
     CaserverError,
     CommitUnknown,
@@ -31,7 +33,6 @@ from caserver.errors import (
     ProviderUnavailable,
     Unavailable,
 )
-from caserver.pki.certificates import format_time
 from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials

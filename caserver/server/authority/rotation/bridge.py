@@ -12,8 +12,9 @@ from datetime import UTC, datetime
 
 from msgspec import Struct
 
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import format_time, load_certificate
+from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import intermediates_for, same_authority
 from caserver.server.authority.rotation.path_limits import path_refusal, serial_refusal
 from caserver.server.state.settings.configuration import CAConfiguration

@@ -13,10 +13,12 @@ from typing import Protocol
 import structlog
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, epoch_seconds, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.fields import REDACTED, ROOT_ID_SHOWN, fold
+from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, RateLimited
-from caserver.pki.certificates import describe, format_time, load_certificate, public_key_der
+from caserver.pki.certificates import describe, load_certificate, public_key_der
 from caserver.pki.chain import named
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks

@@ -11,8 +11,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.text.fields import Fault, fault_text
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import describe, format_time, load_certificate
+from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.name_constraints import readable_limits

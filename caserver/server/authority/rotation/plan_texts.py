@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 
 from caserver.common.text.quoting import first_few
-from caserver.pki.certificates import describe, format_time
+from caserver.common.text.times import format_time
+from caserver.pki.certificates import describe
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign
 from caserver.server.authority.rotation.former_roots import distrust_steps

@@ -15,8 +15,9 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import describe, format_time, load_certificate, uri_sans
+from caserver.pki.certificates import describe, load_certificate, uri_sans
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.removals import ROOTS_LEVEL, barred_roots
 from caserver.server.state.stored.model import BELOW_MAX, CAState, GivenRoot, RootID

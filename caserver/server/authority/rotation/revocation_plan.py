@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from caserver.common.text.quoting import first_few
+from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest, NotFound
-from caserver.pki.certificates import format_time
 from caserver.pki.granted_names import is_address
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict

@@ -13,10 +13,12 @@ from typing import assert_never
 import structlog
 from msgspec import Struct, structs
 
+from caserver.common.awaiting import first, wait_at_most
 from caserver.common.backoff import Backoff, RetryTimer
-from caserver.common.environment import Clock, epoch_seconds, first, wait_at_most
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, Corrupt
-from caserver.pki.certificates import describe, format_time
+from caserver.pki.certificates import describe
 from caserver.server.authority.access.future_tokens import FutureTokens
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.clock_guard import ClockGuard

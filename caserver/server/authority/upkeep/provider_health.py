@@ -10,7 +10,8 @@ import asyncio
 import structlog
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, first, wait_at_most, within
+from caserver.common.awaiting import first, wait_at_most, within
+from caserver.common.environment import Clock
 from caserver.errors import CaserverError, Corrupt, NotInitialized
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.providers.ports import Health

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from caserver.pki.certificates import describe, format_time
+from caserver.common.text.times import format_time
+from caserver.pki.certificates import describe
 from caserver.server.authority.clock_guard import LIMIT
 from caserver.server.authority.rotation.former_roots import way_back
 from caserver.server.authority.rotation.preparation import BACKDATED

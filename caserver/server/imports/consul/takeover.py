@@ -15,8 +15,9 @@ from msgspec.structs import replace
 
 from caserver.common.text import pem
 from caserver.common.text.fields import Fields, Secret, fold
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.pki.certificates import describe, format_time, is_issued_by, load_certificate
+from caserver.pki.certificates import describe, is_issued_by, load_certificate
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.server.acl.gate import TokenHasher
 from caserver.server.imports.consul import records

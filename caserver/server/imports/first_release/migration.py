@@ -20,10 +20,9 @@ from caserver.server.keys.bundles import OfflineKeys
 from caserver.server.raft.entries import CONTROL
 from caserver.server.raft.ports import Disk
 from caserver.server.raft.storage import data_dir, snapshot_file
-from caserver.server.raft.storage.data_dir import MARKER_FILE, MIGRATED, Marker
-from caserver.server.raft.storage.journal import JOURNAL_FILE
+from caserver.server.raft.storage.data_dir import MIGRATED, Marker
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, MARKER_FILE, SNAPSHOT_FILE
 from caserver.server.raft.storage.recovery import EXPORT, Export
-from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE
 from caserver.server.state.machine.codec import decode_state, encode_state
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.acl import ACLMode

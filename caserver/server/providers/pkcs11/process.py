@@ -19,7 +19,8 @@ from pathlib import Path
 
 import msgspec
 
-from caserver.common.environment import Clock, Entropy, Workers, wait_at_most
+from caserver.common.awaiting import wait_at_most
+from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.memory_file import file_in_memory
 from caserver.common.text.quoting import printable
 from caserver.errors import ProviderUnavailable

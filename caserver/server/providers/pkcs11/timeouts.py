@@ -6,7 +6,8 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from caserver.common.environment import Clock, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock
 from caserver.errors import ProviderUnavailable
 from caserver.server.config.device_settings import DeviceSettings
 from caserver.server.providers.pkcs11.jobs import Create, Job, Sign

@@ -8,17 +8,10 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from caserver.common.environment import Entropy
+from caserver.common.text.times import format_time
 from caserver.errors import ProviderRefused
 from caserver.pki import certificates
-from caserver.pki.certificates import (
-    describe,
-    format_time,
-    is_issued_by,
-    key_id,
-    load_certificate,
-    public_key_der,
-    uri_sans,
-)
+from caserver.pki.certificates import describe, is_issued_by, key_id, load_certificate, public_key_der, uri_sans
 from caserver.server.providers.vault.pki_engine import PKIEngine, VaultIssuer
 
 # Parts of a subject by their names in Vault's API. Vault writes them in its own order.

@@ -12,8 +12,9 @@ from datetime import datetime
 import structlog
 
 from caserver.common.environment import Clock
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
-from caserver.pki.certificates import describe, format_time
+from caserver.pki.certificates import describe
 from caserver.pki.given_chain import GivenChain
 from caserver.server.providers.ports import Health, Problem
 from caserver.server.providers.vault.pki_engine import PKIEngine, Presence

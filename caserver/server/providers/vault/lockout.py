@@ -15,7 +15,7 @@ from math import ceil, inf
 
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
-from caserver.pki.certificates import format_time
+from caserver.common.text.times import format_time
 from caserver.server.providers.vault.answers import Answer
 
 _WINDOW = 960  # seconds; Vault counts failures until 15 minutes have passed without one

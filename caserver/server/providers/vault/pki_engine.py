@@ -18,8 +18,8 @@ from typing import Any, assert_never
 import structlog
 from msgspec import Struct
 
+from caserver.common.text.times import format_time
 from caserver.errors import ProviderRefused
-from caserver.pki.certificates import format_time
 from caserver.server.providers.ports import SigningOrder
 from caserver.server.providers.vault.answers import Answer
 from caserver.server.providers.vault.permissions import policy_line

@@ -28,10 +28,10 @@ from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Fault, fault_text
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import (
     describe,
-    format_time,
     intermediate_common_name,
     is_issued_by,
     load_certificate,

@@ -5,8 +5,9 @@ from __future__ import annotations
 from datetime import datetime
 
 from caserver.common.text.fields import Fault, format_go_duration
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import describe, format_time, load_certificate
+from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.given_chain import GivenChain, chain_problems, in_order, is_root, read_chain, with_key
 from caserver.server.providers.vault.pki_engine import PKIEngine
 from caserver.server.state.stored.model import Effective

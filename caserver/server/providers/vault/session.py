@@ -17,7 +17,8 @@ from weakref import WeakValueDictionary
 import structlog
 from msgspec import Struct
 
-from caserver.common.environment import Clock, Workers, within
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer, is_redirect

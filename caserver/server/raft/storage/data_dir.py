@@ -24,25 +24,13 @@ from caserver.server.keys.file_keys import FileKeys, Unreadable
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import FIRST_INDEX, Entry
 from caserver.server.raft.ports import Disk
-from caserver.server.raft.storage.journal import (
-    JOURNAL_FILE,
-    REMEDY,
-    Damaged,
-    Journal,
-    Owner,
-    refuse_other_version,
-    replace_file,
-)
-from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE, SNAPSHOT_MAGIC, Snapshot, SnapshotFile
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, LIVE_FILES, MARKER_FILE, OLD_ENDING, SNAPSHOT_FILE
+from caserver.server.raft.storage.journal import REMEDY, Damaged, Journal, Owner, refuse_other_version, replace_file
+from caserver.server.raft.storage.snapshot_file import SNAPSHOT_MAGIC, Snapshot, SnapshotFile
 
-MARKER_FILE = "node.json"
-FIRST_STATE = "restore.snap"  # a backup from `init -restore`, until the first start
 FORMAT = 3
 CHANGED_FORMAT = 4  # with ``since`` or ``removed``, which release 0.1.0 would drop before it refuses the log
 MIGRATED = "-migrated"  # ends a generation that `operator migrate` began
-_OLD = ".old"  # ending of the copies that `recover import` keeps
-_KEPT = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
-DATA_FILES = frozenset(_KEPT + tuple(name + _OLD for name in _KEPT))  # all files that may hold data of a cluster
 _REMEDY_SINGLE = (  # -rejoin would make a second CA under the name of the first
     "if it ever had other servers, give it a `peer` block for a running one, empty data_dir and start with -rejoin; "
     "otherwise restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin"
@@ -394,9 +382,9 @@ def install(
     """
     former = stored_marker(disk, keys)
     if former is not None and former.has_voters_log:
-        for name in _KEPT:
+        for name in LIVE_FILES:
             if (content := disk.read(name)) is not None:
-                disk.replace(name + _OLD, content)
+                disk.replace(name + OLD_ENDING, content)
     overwrite(disk, marker, keys=keys, snapshot=snapshot, entries=entries, term=term)
 
 

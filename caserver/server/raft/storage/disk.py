@@ -18,7 +18,8 @@ from pathlib import Path
 
 from msgspec import Struct
 
-LOCK_FILE = "lock"
+from caserver.server.raft.storage.file_names import LOCK_FILE
+
 _DIRECTORY_MODE = 0o700
 _FILE_MODE = 0o600
 _AHEAD = bytes(64 << 10)  # written behind an append that leaves the space allocated before

@@ -37,9 +37,9 @@ from caserver.server.keys.file_keys import MAC_BYTES, FileKey, FileKeys, Unreada
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import FIRST_INDEX, LIST, Configuration, Entry, control_in
 from caserver.server.raft.ports import Disk
+from caserver.server.raft.storage.file_names import JOURNAL_FILE
 from caserver.server.state.stored.sealed import KEY_ID_BYTES
 
-JOURNAL_FILE = "raft.log"
 _MAGIC = b"CARAFT03"
 _VERSION_BYTES = 2  # at the end of a magic
 _HEAD = struct.Struct("<8sI32s")  # mark, length of the records, MAC of the previous block

@@ -26,7 +26,8 @@ from caserver.server.raft.entries import COMMAND, CONTROL, FIRST_INDEX, LIST, En
 from caserver.server.raft.ports import Disk, StateMachine
 from caserver.server.raft.storage import data_dir, snapshot_file
 from caserver.server.raft.storage.data_dir import DataDir, Marker
-from caserver.server.raft.storage.journal import JOURNAL_FILE, Journal
+from caserver.server.raft.storage.file_names import JOURNAL_FILE
+from caserver.server.raft.storage.journal import Journal
 from caserver.server.raft.storage.snapshot_file import Snapshot
 
 FORMAT = 3

@@ -19,10 +19,10 @@ from caserver.server.keys.file_keys import MAC_BYTES
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import Entry
 from caserver.server.raft.ports import Disk
+from caserver.server.raft.storage.file_names import SNAPSHOT_FILE
 from caserver.server.raft.storage.journal import Damaged, Owner, require_magic
 from caserver.server.state.stored.sealed import KEY_ID_BYTES
 
-SNAPSHOT_FILE = "snapshot"
 SNAPSHOT_MAGIC = b"CASNAP04"
 HEAD_BYTES = len(SNAPSHOT_MAGIC) + KEY_ID_BYTES + MAC_BYTES
 _NO_BYTES, _BYTES = b"\xc4\x00", b"\xc6"  # of MessagePack; the second is followed by a length of 32 bits

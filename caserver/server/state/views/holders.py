@@ -17,7 +17,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.common.text.quoting import first_few
-from caserver.pki.certificates import format_time
+from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.machine.removals import removals_of

@@ -16,8 +16,9 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from caserver.common.environment import InlineWorkers, SystemClock, ThreadWorkers
+from caserver.common.environment import InlineWorkers, SystemClock
 from caserver.common.text.fields import Secret
+from caserver.common.workers import ThreadWorkers
 from caserver.errors import CommitFailed, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal

@@ -22,7 +22,7 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.archive import Making, Meta, Server, read, read_meta
-from caserver.server.node.snapshots import verify
+from caserver.server.node.snapshot_checks import verify
 from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.seeds import seeded
 

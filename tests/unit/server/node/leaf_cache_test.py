@@ -8,7 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from msgspec.structs import replace
 
-from caserver.common.environment import within
+from caserver.common.awaiting import within
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidRequest, NotInitialized, PermissionDenied, RateLimited, Unavailable
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller

@@ -7,8 +7,7 @@ import pytest
 from caserver.errors import Corrupt
 from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import NotCommitted, OutcomeUnknown
-from caserver.server.raft.storage.journal import JOURNAL_FILE
-from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, SNAPSHOT_FILE
 from tests.testkit.rigs.raftlab import Lab, Node, Register, committed
 
 

@@ -12,10 +12,10 @@ from caserver.errors import Corrupt
 from caserver.server.keys.file_keys import FileKey, FileKeys
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
-from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.server.raft.storage.journal import JOURNAL_FILE
+from caserver.server.raft.storage.data_dir import DataDir, Marker
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, MARKER_FILE, SNAPSHOT_FILE
 from caserver.server.raft.storage.recovery import EXPORT, Export, export
-from caserver.server.raft.storage.snapshot_file import SNAPSHOT_FILE, encode
+from caserver.server.raft.storage.snapshot_file import encode
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.acl import MANAGEMENT_ID
 from caserver.server.state.stored.commands import ACLInitialize, Initialize, SetToken

@@ -5,7 +5,8 @@ import pytest
 from caserver.errors import Corrupt
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
-from caserver.server.raft.storage.data_dir import DATA_FILES, DataDir, stored_marker
+from caserver.server.raft.storage.data_dir import DataDir, stored_marker
+from caserver.server.raft.storage.file_names import DATA_FILES
 from caserver.server.raft.storage.journal import Contents, Record
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import unexpected

@@ -8,7 +8,8 @@ from pysyncobj.journal import MemoryJournal
 from caserver.errors import Corrupt
 from caserver.server.raft.messages import AppendEntries, AppendReply, ConfirmLeader, Heartbeat, Stage, Vote, VoteRequest
 from caserver.server.raft.ports import Committed
-from caserver.server.raft.storage.journal import JOURNAL_FILE, Added, CommitHint
+from caserver.server.raft.storage.file_names import JOURNAL_FILE
+from caserver.server.raft.storage.journal import Added, CommitHint
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import TIMING, Lab, committed, open_journal
 from tests.testkit.rigs.stockraft import StockCluster

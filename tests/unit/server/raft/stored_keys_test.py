@@ -8,7 +8,7 @@ from caserver.errors import Corrupt
 from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport, Seals
-from caserver.server.raft.storage.journal import JOURNAL_FILE
+from caserver.server.raft.storage.file_names import JOURNAL_FILE
 from caserver.server.raft.stored_keys import StoredKeys
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.rigs.raftlab import Lab, Node

@@ -24,7 +24,7 @@ from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.keys.seals import CASeals, JWTSeals
 from caserver.server.keys.token_key import TokenKey
-from caserver.server.node.snapshots import verify
+from caserver.server.node.snapshot_checks import verify
 from caserver.server.raft.storage.recovery import export
 from caserver.server.state.machine.codec import decode_state
 from caserver.server.state.machine.ledger import leaves

@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from caserver.common.environment import SystemClock, ThreadWorkers
+from caserver.common.environment import SystemClock
 from caserver.common.text.fields import Secret
+from caserver.common.workers import ThreadWorkers
 from caserver.errors import ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer
 from caserver.server.providers.vault.endpoint import VaultServer

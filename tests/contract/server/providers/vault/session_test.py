@@ -19,8 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from caserver.common.environment import Clock, SystemClock, ThreadWorkers
+from caserver.common.environment import Clock, SystemClock
 from caserver.common.text.fields import Secret
+from caserver.common.workers import ThreadWorkers
 from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.server.providers.vault.endpoint import Login, VaultServer
 from caserver.server.providers.vault.lockout import Lockout

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.common.environment import SystemClock, ThreadWorkers
+from caserver.common.environment import SystemClock
 from caserver.common.text.fields import Secret
+from caserver.common.workers import ThreadWorkers
 from caserver.errors import InvalidConfig
 from caserver.pki.given_chain import GivenChain
 from caserver.server.providers.vault.endpoint import VaultServer, resolve

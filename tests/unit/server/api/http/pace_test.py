@@ -3,7 +3,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from caserver.common.environment import within
+from caserver.common.awaiting import within
 from caserver.server.api.http.pace import BURST, FOLLOW_UPS, Pace
 from tests.testkit.doubles.fakes import ManualClock, settle
 

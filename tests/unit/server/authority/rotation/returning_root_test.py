@@ -8,8 +8,9 @@ import pytest_asyncio
 from msgspec import UNSET, structs
 
 from caserver.common.environment import epoch_seconds
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive, InvalidConfig
-from caserver.pki.certificates import describe, format_time
+from caserver.pki.certificates import describe
 from caserver.pki.keys import pkcs8_pem
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents.ca import Roots

@@ -12,8 +12,9 @@ from msgspec import json
 from msgspec.structs import replace
 
 from caserver.common.environment import epoch_seconds
+from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderUnavailable
-from caserver.pki.certificates import describe, format_time
+from caserver.pki.certificates import describe
 from caserver.pki.diagnosis import TrustBundle, check_bundle, check_certificate
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents.ca import Roots

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from caserver.common.text.times import format_time
 from caserver.errors import ProviderUnavailable
-from caserver.pki.certificates import format_time
 from caserver.server.authority.upkeep.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
 from caserver.server.operations.ca import Expiry
 from caserver.server.state.stored.commands import SetIntermediate

@@ -11,8 +11,9 @@ from caserver.server.internode.membership import Membership
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage import recovery, snapshot_file
-from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.server.raft.storage.journal import JOURNAL_FILE, REMEDY
+from caserver.server.raft.storage.data_dir import DataDir, Marker
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, MARKER_FILE
+from caserver.server.raft.storage.journal import REMEDY
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, write_snapshot
 

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from caserver.errors import Corrupt
 from caserver.server.raft.entries import Entry
-from caserver.server.raft.storage.journal import JOURNAL_FILE, Added, Journal, JournalFailed
+from caserver.server.raft.storage.file_names import JOURNAL_FILE
+from caserver.server.raft.storage.journal import Added, Journal, JournalFailed
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import open_journal as opened
 

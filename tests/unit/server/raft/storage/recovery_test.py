@@ -11,8 +11,9 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import Configuration, Removal, control
 from caserver.server.raft.storage import snapshot_file
-from caserver.server.raft.storage.data_dir import MARKER_FILE, DataDir, Marker
-from caserver.server.raft.storage.journal import JOURNAL_FILE, Journal
+from caserver.server.raft.storage.data_dir import DataDir, Marker
+from caserver.server.raft.storage.file_names import JOURNAL_FILE, MARKER_FILE
+from caserver.server.raft.storage.journal import Journal
 from caserver.server.raft.storage.recovery import (
     EXPORT,
     Export,

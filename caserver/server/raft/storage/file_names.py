@@ -1,0 +1,13 @@
+"""The names of the files in a data directory. Commands look for these files without loading the storage."""
+
+LOCK_FILE = "lock"
+MARKER_FILE = "node.json"
+JOURNAL_FILE = "raft.log"
+SNAPSHOT_FILE = "snapshot"
+FIRST_STATE = "restore.snap"  # a backup from `init -restore`, until the first start
+
+LIVE_FILES = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
+OLD_ENDING = ".old"  # of the copies that `recover import` keeps
+DATA_FILES = frozenset(
+    (*LIVE_FILES, *(name + OLD_ENDING for name in LIVE_FILES))
+)  # all that may hold data of a cluster
