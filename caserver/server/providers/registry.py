@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from caserver.common.environment import Clock, Entropy, InlineWorkers, SystemClock, SystemEntropy, Workers
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.factory import Pkcs11Factory
-from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.vault.factory import POOL_SIZE, VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
+
+if TYPE_CHECKING:
+    from caserver.server.providers.pkcs11.process import ModuleProcesses
 
 
 def all_providers(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol, TypeVar, cast
@@ -16,6 +15,7 @@ from caserver.common.key_types import PrivateKey
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import PublicKey
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
+from caserver.server.providers.pkcs11.labels import trial_label
 from caserver.server.providers.ports import TrialKey
 from caserver.server.state.stored.model import KeyName
 
@@ -25,11 +25,6 @@ T = TypeVar("T")
 _Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
 
 _log = structlog.get_logger("caserver.providers.pkcs11.device")
-
-
-def is_trial_label(label: str) -> bool:
-    """Return whether dry runs use a label for their key."""
-    return re.fullmatch(r"caserver-.{8}-dry-run", label) is not None
 
 
 class Module(Protocol):
@@ -72,7 +67,7 @@ class Device:
         The key is stored like a real one: a full token makes keys for a session all the same, and they do not replicate.
         Its label is always the same, so the next trial removes the key of a server that was killed.
         """
-        label, warnings = f"caserver-{cluster_id[:8]}-dry-run", list[str]()
+        label, warnings = trial_label(cluster_id), list[str]()
         try:
             await self._run([Destroy(label)])
         except ProviderUnavailable:
