@@ -11,9 +11,12 @@ import gc
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 
 from caserver.former import keep_names
+
+_OBJECTS_OF_A_COMMAND = 200_000  # more than the modules of any short command create
+_USUAL_THRESHOLDS = gc.get_threshold()
 
 # Before the slow imports: configuration tools send a reload right after the start. Every entry point imports this module.
 if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
@@ -24,22 +27,23 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
     """Run one command; ``arguments`` without the program's name."""
-    if arguments is None:  # the process is ours; at its end, a search for garbage would cost a sixth of a short command
+    if arguments is None:  # the process is ours; searches for garbage would cost a fifth of a short command
+        gc.set_threshold(_OBJECTS_OF_A_COMMAND)
         atexit.register(gc.freeze)
-    with loading() if arguments is None else nullcontext():
-        from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster in this block
+    from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after that
 
     return run(list(sys.argv[1:] if arguments is None else arguments), os.environ if environ is None else environ)
 
 
 @contextmanager
 def loading() -> Iterator[None]:
-    """Exempt everything that is loaded in this block from garbage collection: it stays until the process ends."""
+    """Load a program that keeps running. Its modules are exempt from garbage collection, which then works as usual."""
     gc.disable()
     try:
         yield
         gc.freeze()
     finally:
+        gc.set_threshold(*_USUAL_THRESHOLDS)
         gc.enable()
 
 

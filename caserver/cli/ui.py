@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from caserver.cli import loading
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Flag, Parsed, Takes
 
@@ -12,8 +13,8 @@ def _ui(parsed: Parsed, environ: Mapping[str, str]) -> None:
     api = API(parsed, environ)
     # A wrong address or token is explained here, where the user can correct it. The page also works without a leader.
     status = api.get("Error opening the page", "/v1/connect/ca/status", stale="")
-    from caserver.cli.ui_session import run  # noqa: PLC0415 - loads aiohttp
-
+    with loading():
+        from caserver.cli.ui_session import run  # noqa: PLC0415 - loads aiohttp
     run(api, status["Datacenter"], environ, may_open=not parsed.switch("no-browser"))
 
 

@@ -45,12 +45,16 @@ def test_a_daily_command_over_https_loads_no_slow_library_and_no_other_command(n
     assert not loaded & {*HEAVY, "asyncio", "msgspec", "caserver.cli.init", "caserver.cli.agent"}
 
 
-def test_garbage_is_collected_again_after_the_loading() -> None:
-    code = "import gc; from caserver.cli import main; main(); print(gc.isenabled())"
+@pytest.mark.parametrize(
+    ("words", "is_usual"), [("version", False), ("workload", True), ("signer -config-file=missing.hcl", True)]
+)
+def test_garbage_is_always_collected_and_rarely_only_in_short_commands(words: str, is_usual: bool) -> None:
+    code = "import gc; usual = gc.get_threshold(); from caserver.cli import main; main(); "
+    code += "print(gc.isenabled(), gc.get_threshold() == usual)"
 
-    done = subprocess.run([sys.executable, "-c", code, "version"], capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "-c", code, *words.split()], capture_output=True, text=True, check=True)
 
-    assert done.stdout.endswith("\nTrue\n")
+    assert done.stdout.endswith(f"True {is_usual}\n")
 
 
 def test_a_single_server_loads_no_library_for_peers_vault_or_clients() -> None:
