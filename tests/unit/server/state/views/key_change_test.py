@@ -149,6 +149,7 @@ def test_a_step_back_is_seen_by_a_server_that_has_not_applied_its_log_yet():
         (((A,), (A,), (A,)), OLD, ""),
         (((A,), (A, B), (A,)), OLD, f"Round 1 of 3: add the secret of key {B} as the last line on n1, n3,"),
         (((A, B), (A, B), None), OLD, "Round 1 of 3: start or remove n3,"),
+        (((B, A), (B, A), None), OLD, "Round 2 of 3: start or remove n3,"),
         (((A, B), (B, A), (A, B)), OLD, f"the secret of key {B} to the first line on n1, n3,"),
         (((B, A), (A, B), (B, A)), OLD, f"the secret of key {B} to the first line on n2,"),
         (((B, A), (B, A), (B, A)), OLD, f"Wait a few seconds: key {A} is still needed"),
