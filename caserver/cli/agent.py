@@ -262,15 +262,18 @@ def _validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     """Check the files of a server or a workload agent, which their keys tell apart; InvalidConfig for faults."""
     from caserver.common.settings.sources import Keys, gather  # noqa: PLC0415 - as in ``load``
+    from caserver.server.config.device_settings import missing_parts  # noqa: PLC0415
 
     try:
-        return load(parsed, environ, parsed.arguments, check_expiry=True).warnings
+        config = load(parsed, environ, parsed.arguments, check_expiry=True)
     except InvalidConfig:
         paths = [*parsed.texts("config-file"), *parsed.arguments]
         again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
         keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
         if keys & {"data_dir", "peer", "connect"} or not keys & {"workload", "servers", "join_file", "state_dir"}:
             raise
+    else:
+        return [*config.warnings, *missing_parts(config.connect.pkcs11, config.connect.ca_provider)]
     from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - the files of a server do not need it
 
     return read_settings(paths, client=client_settings(parsed, environ)).warnings

@@ -65,6 +65,20 @@ def read_device(reader: ConfigReader, given: Mapping[str, object]) -> DeviceSett
     )
 
 
+def missing_parts(device: DeviceSettings | None, provider: str | None) -> list[str]:
+    """Return a warning for each thing that this machine lacks to sign with its device."""
+    if device is None:
+        remedy = "add connect { pkcs11 { module, token, pin_file } }"
+        return [f"connect.pkcs11: missing, so this server cannot sign; {remedy}"] if provider == "pkcs11" else []
+    missing = []
+    for key, path in (("module", device.module), ("pin_file", device.pin_file)):
+        try:
+            path.stat()
+        except OSError as exc:
+            missing.append(f"connect.pkcs11.{key}: {path}: {exc.strerror}; a server cannot sign without this file")
+    return missing
+
+
 def _check_paths(reader: ConfigReader, fields: Fields, module: Path | None, pin_file: Path | None) -> None:
     for key, path in (("module", module), ("pin_file", pin_file)):
         if path is not None and not path.is_absolute():

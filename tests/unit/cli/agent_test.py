@@ -323,3 +323,20 @@ def test_a_missing_cluster_secret_is_not_replaced_by_a_new_one(tmp_path, capsys,
     err = capsys.readouterr().err
     assert "cluster_secret_file or CASERVER_CLUSTER_SECRET_FILE" in err
     assert "keygen" not in err
+
+
+@pytest.mark.parametrize(
+    ("files", "warned"),
+    [(None, ["connect.pkcs11"]), ([], ["connect.pkcs11.module", "connect.pkcs11.pin_file"]), (["module", "pin"], [])],
+)
+def test_validate_warns_of_an_hsm_that_this_server_cannot_use(tmp_path, capsys, files, warned):
+    device = {"module": str(tmp_path / "module"), "token": "mesh", "pin_file": str(tmp_path / "pin")}
+    connect = {"enabled": True, "ca_provider": "pkcs11"} | ({} if files is None else {"pkcs11": device})
+    (path := tmp_path / "n.json").write_text(json.dumps({"connect": connect}))
+    for name in files or ():
+        (tmp_path / name).touch(mode=0o600)
+
+    assert main(["validate", f"-data-dir={tmp_path}", str(path)], {"CASERVER_NODE_NAME": "n1"}) == 0
+
+    lines = capsys.readouterr().err.splitlines()
+    assert [line.split(": ")[1] for line in lines if "pkcs11" in line] == warned
