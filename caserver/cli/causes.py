@@ -64,7 +64,12 @@ _RULES = (
     (r"\AFailed ACL bootstrapping", "Cannot create the first management token"),
     (r"\A(Cannot \w+) snapshot( file)?:", r"\1 the backup:"),
     (r": (?:Failed to read file: |open (?=.*: ))", ": "),
+    (r"\[Errno \d+\] ", ""),
     # The connection
+    (
+        r"tls: (?:WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|PACKET_LENGTH_TOO_LONG)\nName the CA .*",
+        "tls: the answer is not TLS\nUse the HTTPS port of the server, or write http://",
+    ),
     (
         rf'(?s){_FAILURE}\w+ "http://{re.escape(DEFAULT_ADDRESS)}/[^"]*": dial tcp \S+ connect: connection refused\n.*',
         (

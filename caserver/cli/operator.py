@@ -214,11 +214,17 @@ def save_https_ca(out: str, found: Sequence[str]) -> int:
         text = read_text(path, may_be_empty=True) if path.is_file() else ""
         if "PRIVATE KEY" in text or (path.exists() and not path.is_file()):
             raise CommandFailed(f'Cannot write -out="{out}": it is not a file with certificates alone')
-        others = [each for each in certificates(text) if not is_of_a_cluster(each)] if text.strip() else []
+        present = certificates(text) if text.strip() else []
+        others = [each for each in present if not is_of_a_cluster(each)]
         with output_file(path, _has_only_certificates, mode=0o644) as file:
             file.write("".join((*others, *found)).encode())
     except (OSError, ValueError) as exc:
         raise CommandFailed(f'Cannot write -out="{out}": {getattr(exc, "strerror", exc)}') from exc
+    if len(others) < len(present) and set(present).isdisjoint(found) and not is_released():
+        complain(
+            f"Warning: all former CAs of a cluster in {out} were replaced. That is right after a change of the cluster "
+            "secret. Otherwise this server belongs to another cluster: repeat the command with one of your own."
+        )
     return len(others)
 
 

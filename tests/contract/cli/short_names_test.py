@@ -8,6 +8,7 @@ import json
 import os
 import shlex
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import redirect_stderr, redirect_stdout
 from glob import glob
 from pathlib import Path
@@ -21,6 +22,8 @@ from caserver.cli.causes import for_people
 from caserver.cli.style import respelled, styled
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.commands import with_short_names
+from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring
 from tests.contract.acl_world import MASTER, UNKNOWN, guarded, made_token, put
 from tests.contract.world import World
 from tests.testkit.doubles.screen import screen
@@ -376,3 +379,34 @@ async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) 
         out, err = await run(world, capsys, "backup /dev/null")
 
     assert (out, err.startswith("Saved and verified")) == ("", True)
+
+
+def test_https_to_a_plain_port_is_not_blamed_on_the_ca(capsys: Capture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        code = pool.submit(main, ["roots", f"-http-addr=https://127.0.0.1:{listener.getsockname()[1]}"], {})
+        with listener.accept()[0] as connection:
+            connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+            assert code.result() == 1
+
+    assert capsys.readouterr().err.endswith(
+        "the answer is not TLS\nUse the HTTPS port of the server, or write http://\n"
+    )
+
+
+def test_an_error_of_the_system_is_shown_without_its_number() -> None:
+    with styled({}, uses_names=True, is_released=False):
+        text = for_people(f"Nothing was exported: {FileNotFoundError(2, 'No such file', 'a/b')}")
+
+    assert text == "Nothing was exported: No such file: 'a/b'"
+
+
+@pytest.mark.parametrize(("kept", "warns"), [(True, False), (False, True)])
+def test_https_ca_warns_if_no_former_ca_stays_in_the_file(tmp_path: Path, capsys: Capture, kept, warns) -> None:
+    former, new = (HttpsCA(Keyring([bytes([each]) * 32])).pems[0] for each in (1, 2))
+    (file := tmp_path / "ca.pem").write_text(former)
+    with scripted_server() as server:
+        server.answers(json.dumps({"Certificates": [new, former] if kept else [new]}))
+        assert main(["cluster", "https-ca", f"-out={file}", f"-http-addr={server.address}"], {}) == 0
+
+    assert new in file.read_text()
+    assert ("belongs to another cluster" in capsys.readouterr().err) == warns
