@@ -2,27 +2,35 @@
 
 from __future__ import annotations
 
-from caserver.client import Client, ClientError, ClientSettings, ConnectionFailed
+from dataclasses import replace
+
+from caserver.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed
 
 
 def listed_cas(server: ClientSettings) -> tuple[str, ...]:
-    """Return the CAs that a server lists; ClientError if it does not answer.
+    """Return the CAs that are needed in addition to the operator's CA files; ClientError if the server does not answer.
 
-    The list counts only if the operator's CA files vouch for it. Usually they verify the TLS connection. If they have only
-    the CA of a former secret, that CA must have signed the list.
+    Usually the files verify the server, and none is needed. If they have only the CA of a former secret, that CA must have
+    signed the list. TLS never vouches for the list: a server with a company's certificate also lists the CA of a stolen secret.
     """
     import ssl  # noqa: PLC0415 - loads slowly
 
-    client = Client(server)
+    client = Client(replace(server, token=None))
     if not ((server.ca_file or server.ca_path) and server.verify and client.is_https):
         return ()
     try:
-        return tuple(client.call("GET", "/v1/status/https-ca").json()["Certificates"])
+        client.call("GET", "/v1/status/https-ca")
     except ConnectionFailed as exc:
-        if not isinstance(exc.__cause__, ssl.SSLCertVerificationError):
-            raise
-    except (ClientError, LookupError, TypeError):  # a proxy, an older release, or a busy server
+        failure = exc
+    except ClientError:  # a proxy, an older release, a busy server, or a wrong file, which the next call reports
+        return ()
+    else:
         return ()
     from caserver.client.authorities import Authorities  # noqa: PLC0415 - loads the certificate library
 
-    return Authorities().of_server(server)
+    def fail_again(*_arguments: object, **_options: object) -> Answer:
+        raise failure
+
+    # An outage is an error here only if the files have the CA of a cluster. Its timeout is not awaited a second time.
+    is_unverified = isinstance(failure.__cause__, ssl.SSLCertVerificationError)
+    return Authorities().of_server(server, Client.call if is_unverified else fail_again)

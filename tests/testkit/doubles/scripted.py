@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -28,6 +29,7 @@ class Scripted:
     body: str = "{}"
     asked: list[Asked] = field(default_factory=list)
     headers: dict[str, str] = field(default_factory=dict)  # of every answer
+    computed: dict[str, Callable[[Asked], tuple[str, int]]] = field(default_factory=dict)  # body and status, by path
 
     @property
     def address(self) -> str:
@@ -47,14 +49,15 @@ class Scripted:
 
 
 @contextmanager
-def scripted_server() -> Iterator[Scripted]:
+def scripted_server(tls: ssl.SSLContext | None = None) -> Iterator[Scripted]:
     script = Scripted()
 
     class Handler(BaseHTTPRequestHandler):
         def _answer(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
-            script.asked.append(Asked(self.command, self.path, dict(self.headers), body))
-            body, status = script.next_answer()
+            script.asked.append(asked := Asked(self.command, self.path, dict(self.headers), body))
+            compute = script.computed.get(self.path.partition("?")[0])
+            body, status = compute(asked) if compute else script.next_answer()
             answer = body.encode()
             self.send_response(status)
             self.send_header("Content-Length", str(len(answer)))
@@ -73,6 +76,8 @@ def scripted_server() -> Iterator[Scripted]:
             pass
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         script.port = server.server_address[1]
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
