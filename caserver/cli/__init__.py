@@ -13,10 +13,8 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
+from caserver.cli.garbage import collect_as_usual, collect_rarely
 from caserver.former import keep_names
-
-_OBJECTS_OF_A_COMMAND = 200_000  # more than the modules of any short command create
-_USUAL_THRESHOLDS = gc.get_threshold()
 
 # Before the slow imports: configuration tools send a reload right after the start. Every entry point imports this module.
 if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
@@ -27,8 +25,8 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
     """Run one command; ``arguments`` without the program's name."""
-    if arguments is None:  # the process is ours; searches for garbage would cost a fifth of a short command
-        gc.set_threshold(_OBJECTS_OF_A_COMMAND)
+    if arguments is None:  # the process is ours
+        collect_rarely()
         atexit.register(gc.freeze)
     from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after that
 
@@ -43,7 +41,7 @@ def loading() -> Iterator[None]:
         yield
         gc.freeze()
     finally:
-        gc.set_threshold(*_USUAL_THRESHOLDS)
+        collect_as_usual()
         gc.enable()
 
 

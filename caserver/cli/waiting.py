@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 
+from caserver.cli.garbage import collect_as_usual
+
 # Codes of /v1/status/ready that a new cluster has until its first election is over.
 STARTING = frozenset({"NoLeader", "NotFounded", "NotAVoter", "CANotInitialized", "ServerUnreachable"})
 
@@ -21,4 +23,5 @@ def monotonic() -> float:
 
 def pause(seconds: float) -> None:
     """Block the command for so long."""
+    collect_as_usual()  # a command that waits may run for days
     time.sleep(seconds)

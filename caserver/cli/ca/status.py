@@ -15,6 +15,7 @@ from caserver.cli.ca.holders import listed
 from caserver.cli.ca.notices import problems_of_leader
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
+from caserver.cli.garbage import collect_as_usual
 from caserver.cli.output import (
     as_json,
     complain,
@@ -48,6 +49,7 @@ _NOT_COUNTED = "the release of this server does not count holders"
 def _status(parsed: Parsed, environ: Mapping[str, str]) -> int:
     api, is_json = API(parsed, environ), parsed.text("format") == "json"
     if parsed.switch("watch"):
+        collect_as_usual()
         with progress.shown_on(sys.stdout, stays=True):
             watch(api, pause, as_json=is_json)
     if not is_released():

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.processes.cluster import ROOT
 
 HEAVY = {"aiohttp", "cryptography", "pysyncobj", "structlog"}
@@ -45,16 +46,38 @@ def test_a_daily_command_over_https_loads_no_slow_library_and_no_other_command(n
     assert not loaded & {*HEAVY, "asyncio", "msgspec", "caserver.cli.init", "caserver.cli.agent"}
 
 
-@pytest.mark.parametrize(
-    ("words", "is_usual"), [("version", False), ("workload", True), ("signer -config-file=missing.hcl", True)]
-)
-def test_garbage_is_always_collected_and_rarely_only_in_short_commands(words: str, is_usual: bool) -> None:
-    code = "import gc; usual = gc.get_threshold(); from caserver.cli import main; main(); "
-    code += "print(gc.isenabled(), gc.get_threshold() == usual)"
+def collecting(words: str, before: str = "", run: str = "main()") -> list[str]:
+    """Return a program that runs a command, and prints whether garbage is collected, and whether as often as before."""
+    code = f"import gc\nfrom caserver.cli import main\n{before}\nusual = gc.get_threshold()\n{run}\n"
+    return [sys.executable, "-c", code + "print(gc.isenabled(), gc.get_threshold() == usual)", *words.split()]
 
-    done = subprocess.run([sys.executable, "-c", code, *words.split()], capture_output=True, text=True, check=True)
+
+@pytest.mark.parametrize(
+    ("command", "is_usual"),
+    [
+        (collecting("version"), False),
+        (collecting("workload"), True),
+        (collecting("signer -config-file=missing.hcl"), True),
+        (collecting("status -watch -ca-file=missing.pem -http-addr=https://127.0.0.1:1"), True),
+        (collecting("version", run="main(); from caserver.cli.waiting import pause; pause(0)"), True),
+        (collecting("", before="gc.set_threshold(99)", run="main(['workload'], {})"), True),
+    ],
+    ids=["short", "workload", "signer", "watch", "waiting", "inside another program"],
+)
+def test_garbage_is_always_collected_and_rarely_only_in_short_commands(command: list[str], is_usual: bool) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
 
     assert done.stdout.endswith(f"True {is_usual}\n")
+
+
+def test_the_command_for_the_page_collects_garbage_as_usual() -> None:
+    with scripted_server() as server:
+        server.answers('{"Datacenter": "dc1"}')
+        command = collecting(f"ui -no-browser -http-addr={server.address}")
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as process:
+            assert process.stdout.readline()
+            process.terminate()
+            assert process.stdout.read().endswith("True True\n")
 
 
 def test_a_single_server_loads_no_library_for_peers_vault_or_clients() -> None:

@@ -1,0 +1,17 @@
+"""How often a command collects garbage. The usual searches would cost a fifth of a short command."""
+
+import gc
+
+_OBJECTS_OF_A_COMMAND = 200_000  # more than the modules of any short command create
+_USUAL_THRESHOLDS = gc.get_threshold()
+
+
+def collect_rarely() -> None:
+    """Set the threshold of a short command."""
+    gc.set_threshold(_OBJECTS_OF_A_COMMAND)
+
+
+def collect_as_usual() -> None:
+    """Undo ``collect_rarely``. Another program that runs a command keeps its own thresholds."""
+    if gc.get_threshold()[0] == _OBJECTS_OF_A_COMMAND:
+        gc.set_threshold(*_USUAL_THRESHOLDS)
