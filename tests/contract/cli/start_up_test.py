@@ -80,13 +80,15 @@ def test_the_command_for_the_page_collects_garbage_as_usual() -> None:
             assert process.stdout.read().endswith("True True\n")
 
 
-def test_a_single_server_loads_no_library_for_peers_vault_or_clients() -> None:
+def test_a_single_server_loads_the_code_for_devices_but_none_for_peers_vault_or_clients() -> None:
     code = "import sys, caserver.cli; from caserver.server.daemon import daemon; print(*sys.modules)"
 
     done = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, cwd=ROOT)
 
     assert "caserver.server.daemon.daemon" in done.stdout.split()
     assert not set(done.stdout.split()) & {"aiohttp", "hvac", "requests", "http.client", "importlib.metadata"}
+    # A follower first uses its device when it takes over. By then, an upgrade may have replaced the files.
+    assert {f"caserver.server.providers.pkcs11.{each}" for each in ("device", "provider")} <= set(done.stdout.split())
 
 
 def test_a_closed_standard_output_gives_no_traceback() -> None:

@@ -1,7 +1,7 @@
 """Reads the configuration of the provider ``pkcs11``, and builds it.
 
 The replicated configuration names only a key. Module, token and PIN are settings of each server, because a module is code.
-The code that uses a device is imported when a configuration needs it.
+Commands read a configuration without the code that uses a device, so it is imported late. A server loads it at its start.
 """
 
 from __future__ import annotations
