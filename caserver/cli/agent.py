@@ -280,8 +280,7 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
 
 
 def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
-    # Imported here because they load the certificate library.
-    from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
+    from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415 - loads the certificate library
 
     say(generate_secret(SystemEntropy()))
 

@@ -373,7 +373,7 @@ def _workload_block(parsed: Parsed) -> dict[str, str]:
 
 def _invitation(machine: Machine, join_file: str) -> tuple[JoinString, str] | None:
     """Return the join string, and its source for messages. Only a dry run, or a host that has joined, needs no string."""
-    from caserver.client.join_file import read_join  # noqa: PLC0415 - loads the certificate library
+    from caserver.client.join_file import read_join  # noqa: PLC0415 - loads msgspec
     from caserver.common.join_string import parse_join  # noqa: PLC0415
     from caserver.host.workload.joining import has_joined  # noqa: PLC0415
 

@@ -31,7 +31,7 @@ _COLUMN = 11  # width of Consul's first column, without the gap
 
 
 def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.server.node.archive import read_meta  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.node.archive import read_meta  # noqa: PLC0415 - loads msgspec
 
     is_named = parsed.arguments or is_released()
     target = _file(parsed) if is_named else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
@@ -103,7 +103,7 @@ def _effects(report: Mapping[str, Any]) -> str:
 
 def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
     from caserver.server.imports.consul.records import Records  # noqa: PLC0415 - loads msgspec
-    from caserver.server.node.archive import read  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.node.archive import read  # noqa: PLC0415
 
     source, records = _file(parsed), Records()
     try:
@@ -126,8 +126,8 @@ def _facts(meta: Meta) -> dict[str, object]:
 
 def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
-    from caserver.server.node.snapshot_state import decoded  # noqa: PLC0415
-    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.node.snapshot_state import decoded  # noqa: PLC0415 - loads the model of the state
+    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415
 
     saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
     if meta.seal:
@@ -177,7 +177,6 @@ def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
 
 
 def _roots(roots: Iterable[CARoot]) -> list[dict[str, str]]:
-
     return [
         {
             "ID": root.id,

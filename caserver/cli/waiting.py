@@ -12,7 +12,7 @@ STARTING = frozenset({"NoLeader", "NotFounded", "NotAVoter", "CANotInitialized",
 
 
 def local_time() -> datetime:
-    """Return the time by the clock of this machine. ``SystemClock`` would load asyncio, which is slow."""
+    """Return the time by the clock of this machine."""
     return datetime.now(UTC)
 
 

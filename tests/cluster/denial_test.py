@@ -27,9 +27,8 @@ async def test_every_server_deletes_the_cached_key_of_a_denied_service() -> None
             await follower.execute(ChangeDenial(service, denied=True))
 
         for member, reader in zip(members, readers, strict=True):
-            await refused(
-                reader
-            )  # the state has a denial before the cache hears of it; this reader waits for the cache
+            # The state has a denial before the cache hears of it. This reader waits for the cache.
+            await refused(reader)
             assert member.server.node.leaf_cache.size == 1
             await refused(member.server.node.leaf_cache.leaf(Caller(), "old"))
             assert (await member.server.node.leaf_cache.leaf(Caller(), "web")).hit

@@ -8,6 +8,5 @@ FIRST_STATE = "restore.snap"  # a backup from `init -restore`, until the first s
 
 LIVE_FILES = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)
 OLD_ENDING = ".old"  # of the copies that `recover import` keeps
-DATA_FILES = frozenset(
-    (*LIVE_FILES, *(name + OLD_ENDING for name in LIVE_FILES))
-)  # all that may hold data of a cluster
+# All files that may hold data of a cluster.
+DATA_FILES = frozenset((*LIVE_FILES, *(name + OLD_ENDING for name in LIVE_FILES)))
