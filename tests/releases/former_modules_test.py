@@ -66,6 +66,20 @@ def test_a_former_path_gives_the_classes_that_it_had(line):
     assert hasattr(module, "__path__") or sys.modules[module.__name__] is module, "the module was loaded twice"
 
 
+@pytest.mark.parametrize(
+    ("path", "names"),
+    [
+        ("environment", "first shielded wait_at_most within CURVES PrivateKey"),
+        ("node.snapshots", "decoded verified"),
+        ("pki.certificates", "format_time"),
+        ("raft.storage.data_dir", "DATA_FILES FIRST_STATE MARKER_FILE"),
+        ("workload.access", "configure_logs"),
+    ],
+)
+def test_a_former_path_gives_the_functions_and_constants_that_have_moved(path, names):
+    assert [name for name in names.split() if not hasattr(import_module(f"caserver.{path}"), name)] == []
+
+
 def test_every_former_name_leads_somewhere():
     for path, names in former.NAMES.items():
         for name in names:
