@@ -567,7 +567,7 @@ def _tls_files(settings: ClientSettings) -> _TLSFiles:
 def _tls_context(
     settings: ClientSettings, cert: str | None, key: Secret | None, cas: tuple[str, ...]
 ) -> ssl.SSLContext:
-    # Imported here because it loads the certificate library, which plain HTTP does not need.
+    # Imported here because it loads ssl, which a command without a call does not need.
     from caserver.pki import tls  # noqa: PLC0415
 
     try:
