@@ -46,14 +46,18 @@ def context():
     return ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
+def use_certificate(context, secret, directory):
+    cert, key = ca(secret).issue(["127.0.0.1"], datetime.now(UTC), SystemEntropy())
+    (file := directory / "auto.pem").write_text(cert + key.reveal())
+    context.load_cert_chain(file)
+
+
 @pytest.fixture
 def serving(tmp_path, context):
     @contextmanager
     def start(secret, answer):
         """Serve with a certificate from the CA of ``secret``."""
-        cert, key = ca(secret).issue(["127.0.0.1"], datetime.now(UTC), SystemEntropy())
-        (file := tmp_path / "auto.pem").write_text(cert + key.reveal())
-        context.load_cert_chain(file)
+        use_certificate(context, secret, tmp_path)
         with scripted_server(context) as server:
             server.computed[LIST] = answer
             yield server
@@ -126,3 +130,23 @@ def test_a_stopped_server_gives_the_released_error(old_ca, tmp_path, is_company,
     error = capsys.readouterr().err
     assert f'"https://{address}{path}": dial tcp' in error
     assert error.startswith("Error reading the keyring") == is_company
+
+
+def test_the_next_connection_may_reach_a_server_that_has_had_round_2(serving, context, old_ca, tmp_path):
+    """A load balancer has one address for all servers."""
+
+    def then_another_server(asked):
+        use_certificate(context, NEW, tmp_path)
+        return lists(OLD, NEW)(asked)
+
+    with serving(OLD, then_another_server) as server:
+        assert status(server.address, f"-ca-file={old_ca}") == 0
+
+    assert with_token(server) == [KEYRING]
+
+
+def test_a_missing_client_certificate_gives_the_released_error(serving, old_ca, tmp_path, capsys):
+    with serving(OLD, lists(OLD)) as server:
+        assert status(server.address, f"-ca-file={old_ca}", f"-client-cert={tmp_path}/missing.pem") == 1
+
+    assert capsys.readouterr().err.startswith("cannot set up TLS: ")
