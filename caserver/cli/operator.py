@@ -200,13 +200,16 @@ def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
     found = following(parsed, environ).get("Error reading the CA", "/v1/status/https-ca")["Certificates"]
     text = "".join(found)
     if "out" in parsed.given:
-        others = save_https_ca(parsed.text("out"), found)
+        others = save_https_ca(parsed.text("out"), found, may_be_foreign=True)
         text = f"Saved to {parsed.text('out')}. CAs of this cluster: {len(found)}, others: {others}"
     show_data(parsed, {"Certificates": found}, lambda _: text)
 
 
-def save_https_ca(out: str, found: Sequence[str]) -> int:
-    """Replace the CAs of tls.auto in a file; return the number of other certificates, which stay."""
+def save_https_ca(out: str, found: Sequence[str], *, may_be_foreign: bool = False) -> int:
+    """Replace the CAs of tls.auto in a file; return the number of other certificates, which stay.
+
+    ``may_be_foreign`` is for CAs that may be those of another cluster. It warns if no former CA is among them.
+    """
     from caserver.pki.ca_list import is_of_a_cluster  # noqa: PLC0415 - loads the certificate library
 
     path = Path(out).resolve()
@@ -220,7 +223,7 @@ def save_https_ca(out: str, found: Sequence[str]) -> int:
             file.write("".join((*others, *found)).encode())
     except (OSError, ValueError) as exc:
         raise CommandFailed(f'Cannot write -out="{out}": {getattr(exc, "strerror", exc)}') from exc
-    if len(others) < len(present) and set(present).isdisjoint(found) and not is_released():
+    if may_be_foreign and len(others) < len(present) and set(present).isdisjoint(found) and not is_released():
         complain(
             f"Warning: all former CAs of a cluster in {out} were replaced. That is right after a change of the cluster "
             "secret. Otherwise this server belongs to another cluster: repeat the command with one of your own."

@@ -187,3 +187,14 @@ def test_only_force_drops_the_old_secret_while_a_host_may_lack_the_new_ca(file, 
 
     assert ("-round=3" in (tmp_path / "sent").read_text(), OLD not in file.read_text()) == (force, force)
     assert force or "web-1 (web)" in capsys.readouterr().err
+
+
+def test_an_outdated_ca_in_the_folder_is_not_blamed_on_the_server(file, tmp_path, capsys):
+    (tmp_path / "https-ca.pem").write_text(HttpsCA(Keyring([decode_secret(keygen())])).pems[0])
+    with scripted_server() as server:
+        server.answers(json.dumps({"Nodes": [{"Node": "ca1", "Keys": [KEY]}]}))
+        flags = [f"-http-addr={server.address}", f"-dir={tmp_path}"]
+        main(["secret", "change", *flags, "a"], {"PATH": os.environ["PATH"]})
+
+    assert HttpsCA(Keyring([decode_secret(OLD)])).pems[0] in (tmp_path / "https-ca.pem").read_text()
+    assert "another cluster" not in capsys.readouterr().err
