@@ -64,7 +64,7 @@ _RULES = (
     (r"\AFailed ACL bootstrapping", "Cannot create the first management token"),
     (r"\A(Cannot \w+) snapshot( file)?:", r"\1 the backup:"),
     (r": (?:Failed to read file: |open (?=.*: ))", ": "),
-    (r"\[Errno \d+\] ", ""),
+    (r'("[^"\n]*")|\[Errno \d+\] ', r"\1"),  # a quoted value stays as it is
     # The connection
     (
         r"tls: (?:WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|PACKET_LENGTH_TOO_LONG)\nName the CA .*",

@@ -383,6 +383,7 @@ async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) 
 
 def test_https_to_a_plain_port_is_not_blamed_on_the_ca(capsys: Capture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        listener.settimeout(60)  # the command may end before it connects
         code = pool.submit(main, ["roots", f"-http-addr=https://127.0.0.1:{listener.getsockname()[1]}"], {})
         with listener.accept()[0] as connection:
             connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
@@ -400,10 +401,16 @@ def test_an_error_of_the_system_is_shown_without_its_number() -> None:
     assert text == "Nothing was exported: No such file: 'a/b'"
 
 
+def test_a_quoted_value_keeps_the_number_of_an_error(capsys: Capture) -> None:
+    assert main(["roots", "-format=a: [Errno 2] b"], {}) == 1
+
+    assert '"a: [Errno 2] b"' in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(("kept", "warns"), [(True, False), (False, True)])
 def test_https_ca_warns_if_no_former_ca_stays_in_the_file(tmp_path: Path, capsys: Capture, kept, warns) -> None:
     former, new = (HttpsCA(Keyring([bytes([each]) * 32])).pems[0] for each in (1, 2))
-    (file := tmp_path / "ca.pem").write_text(former)
+    (file := tmp_path / "ca.pem").write_text(former, newline="\r\n")
     with scripted_server() as server:
         server.answers(json.dumps({"Certificates": [new, former] if kept else [new]}))
         assert main(["cluster", "https-ca", f"-out={file}", f"-http-addr={server.address}"], {}) == 0
