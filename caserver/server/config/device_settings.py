@@ -11,7 +11,7 @@ import msgspec
 
 from caserver.common.settings.sources import excess_mode
 from caserver.common.text.fields import Fields
-from caserver.common.text.quoting import last_argument
+from caserver.common.text.quoting import last_argument, printable
 from caserver.common.text.text_files import path_setting
 from caserver.server.config.device_timeouts import KEY_TIMEOUT, LOGIN_TIMEOUT, SIGN_TIMEOUT
 from caserver.server.config.reader import ConfigReader
@@ -74,8 +74,9 @@ def missing_parts(device: DeviceSettings | None, provider: str | None) -> list[s
     for key, path in (("module", device.module), ("pin_file", device.pin_file)):
         try:
             path.stat()
-        except OSError as exc:
-            missing.append(f"connect.pkcs11.{key}: {path}: {exc.strerror}; a server cannot sign without this file")
+        except (OSError, ValueError) as exc:  # ValueError for a null byte
+            cause = f"{printable(str(path))}: {getattr(exc, 'strerror', exc)}"
+            missing.append(f"connect.pkcs11.{key}: {cause}; a server cannot sign without this file")
     return missing
 
 

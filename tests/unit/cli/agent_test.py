@@ -340,3 +340,13 @@ def test_validate_warns_of_an_hsm_that_this_server_cannot_use(tmp_path, capsys, 
 
     lines = capsys.readouterr().err.splitlines()
     assert [line.split(": ")[1] for line in lines if "pkcs11" in line] == warned
+
+
+@pytest.mark.parametrize(("module", "shown"), [("/opt/a\0b", r"/opt/a\u0000b"), ("/opt/a\n", r"/opt/a\n")])
+def test_validate_shows_control_characters_in_the_path_of_a_module(tmp_path, capsys, module, shown):
+    device = {"module": module, "token": "mesh", "pin_file": str(tmp_path / "pin")}
+    (path := tmp_path / "n.json").write_text(json.dumps({"connect": {"pkcs11": device}}))
+
+    assert main(["validate", f"-data-dir={tmp_path}", str(path)], {"CASERVER_NODE_NAME": "n1"}) == 0
+
+    assert f"connect.pkcs11.module: {shown}: " in capsys.readouterr().err
