@@ -13,7 +13,6 @@ from typing import Any
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.listed_cas import listed_cas
 from caserver.cli.lists import Listing, by_name, show_list
 from caserver.cli.out_files import output_file
 from caserver.cli.output import complain, format_flag, show, table, warn_of_even_servers
@@ -237,7 +236,9 @@ def _has_only_certificates(data: bytes) -> bool:
 
 def following(parsed: Parsed, environ: Mapping[str, str]) -> API:
     """Return the API, also if the CA file has only the CA of a former secret that the server still lists."""
-    return API(parsed, environ, cas_of=listed_cas)
+    from caserver.client.authorities import Authorities  # noqa: PLC0415 - loads the certificate library
+
+    return API(parsed, environ, cas_of=Authorities().of_server)
 
 
 def _keyring(document: Any) -> str:

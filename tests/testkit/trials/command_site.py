@@ -34,7 +34,7 @@ COMMANDS: Mapping[str, frozenset[str]] = {
         (
             *("version", "help backup", "completion bash", "connect ca get-config", "connect ca roots"),
             *("config", "roots", "hosts", "services", "cluster", "partners", "tokens", "policies", "auth-methods"),
-            *("status", "doctor", "forecast", "upgrade", "secret", "cluster https-ca", "reload", "rotate -dry-run"),
+            *("status", "doctor", "forecast", "upgrade", "reload", "rotate -dry-run"),
             *("cert web", "cert web -cert-out={new}.crt -key-out={new}.key", "sign web.csr"),
             *("invite -service=web", "jwt web -audience=shop", "restore -dry-run first.snap"),
         ),
@@ -47,7 +47,7 @@ COMMANDS: Mapping[str, frozenset[str]] = {
     **dict.fromkeys(("keygen", f"audit verify {_CONFIG} stopped/audit.log"), _FOR_KEYS),
     **dict.fromkeys(
         (
-            *(f"init -out={{new}} ca1={LOOPBACK}", f"validate {_CONFIG}"),
+            *(f"init -out={{new}} ca1={LOOPBACK}", f"validate {_CONFIG}", "secret", "cluster https-ca"),
             *("doctor -cert=web.crt", "doctor -csr=web.csr", "doctor -tls={service}"),
         ),
         _FOR_CERTIFICATES,

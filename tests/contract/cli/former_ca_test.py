@@ -87,21 +87,18 @@ def test_a_server_cannot_vouch_for_itself(serving, old_ca, has_file, capsys):
     assert with_token(server) == []
 
 
-def test_a_server_with_a_company_certificate_adds_no_ca(serving, context, tmp_path, capsys):
-    """Such a server lists the CA of its secret, too. A thief of that secret must not get the next connection."""
+def test_a_client_with_only_a_company_ca_never_asks_for_the_list(serving, context, tmp_path):
+    """A server with a company's certificate lists the CA of its secret, too. A thief of that secret must gain no trust."""
     company = WebCA(tmp_path)
     pair = company.issue("server")
 
-    def then_the_thief(asked):
-        context.load_cert_chain(tmp_path / "auto.pem")
-        return lists(OLD)(asked)
-
-    with serving(OLD, then_the_thief) as server:
-        context.load_cert_chain(pair.cert, pair.key)
+    with serving(OLD, lists(OLD)) as server:
         assert status(server.address, f"-ca-file={company.file}") == 1
+        assert server.asked == []
+        context.load_cert_chain(pair.cert, pair.key)
+        assert status(server.address, f"-ca-file={company.file}") == 0
 
-    assert "x509: " in capsys.readouterr().err
-    assert with_token(server) == []
+    assert [each.target for each in server.asked] == [KEYRING]
 
 
 @pytest.mark.parametrize(
