@@ -128,9 +128,9 @@ def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0, partne
     target = _target_key(keys, history)
     # No server may seal with the new key before every server can open its values.
     if lacking := _without(target, status.nodes):
-        # A server that is only silent must not send the operator back, after another one has begun to seal with the key.
-        is_second = all(target in each for each in held.values()) and any(each[0] == target for each in held.values())
-        return f"Round {2 if is_second else 1} of 3: {lacking}."
+        # Once a server seals with the key, a silent one must not send the operator back to round 1.
+        is_later = all(target in each for each in held.values()) and any(each[0] == target for each in held.values())
+        return f"To continue, {lacking}." if is_later else f"Round 1 of 3: {lacking}."
     return _second_round(target, held) or _resealing_wait(target, status) or _third_round(target, held, hosts, partners)
 
 
