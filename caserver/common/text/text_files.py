@@ -50,10 +50,12 @@ class Unreadable(OSError):
 
 
 class NotAPath(Unreadable):
-    """The content of a file was given in place of its path. The error holds no part of it."""
+    """A value is no path, and may be the content of a file. The error holds no part of it."""
 
-    def __init__(self, cause: str) -> None:
-        super().__init__(REDACTED, cause, "write the content into a file, and give the path of that file")
+    def __init__(
+        self, cause: str, remedy: str = "write the content into a file, and give the path of that file"
+    ) -> None:
+        super().__init__(REDACTED, cause, remedy)
 
 
 def content_kind(given: str) -> str:
@@ -71,6 +73,8 @@ def checked_path(given: str | Path, *, any_form: bool = False, within: Path | No
     path = Path(within or "", given)
     if os.path.lexists(path):
         return path
+    if "\0" in str(given):  # the system would raise ValueError
+        raise NotAPath("it has a null byte", "remove that character from the path") from None
     kind = content_kind(str(given))
     is_placed = path.parent.name and (path.is_absolute() or os.path.isdir(path.parent))  # noqa: PTH112 - never raises
     is_placed = is_placed or str(given).startswith("./")  # which Path drops

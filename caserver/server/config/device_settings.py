@@ -74,8 +74,8 @@ def missing_parts(device: DeviceSettings | None, provider: str | None) -> list[s
     for key, path in (("module", device.module), ("pin_file", device.pin_file)):
         try:
             path.stat()
-        except (OSError, ValueError) as exc:  # ValueError for a null byte
-            cause = f"{printable(str(path))}: {getattr(exc, 'strerror', exc)}"
+        except OSError as exc:
+            cause = f"{printable(str(path))}: {exc.strerror}"
             missing.append(f"connect.pkcs11.{key}: {cause}; a server cannot sign without this file")
     return missing
 

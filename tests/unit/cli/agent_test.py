@@ -342,11 +342,18 @@ def test_validate_warns_of_an_hsm_that_this_server_cannot_use(tmp_path, capsys, 
     assert [line.split(": ")[1] for line in lines if "pkcs11" in line] == warned
 
 
-@pytest.mark.parametrize(("module", "shown"), [("/opt/a\0b", r"/opt/a\u0000b"), ("/opt/a\n", r"/opt/a\n")])
-def test_validate_shows_control_characters_in_the_path_of_a_module(tmp_path, capsys, module, shown):
-    device = {"module": module, "token": "mesh", "pin_file": str(tmp_path / "pin")}
+@pytest.mark.parametrize(
+    ("key", "value", "code", "shown"),
+    [
+        ("module", "/opt/a\n", 0, r"/opt/a\n: "),
+        ("module", "/opt/a\0b", 1, "it has a null byte"),
+        ("pin_file", "/opt/a\0b", 1, "it has a null byte"),
+    ],
+)
+def test_validate_explains_control_characters_in_the_paths_of_a_device(tmp_path, capsys, key, value, code, shown):
+    device = {"module": str(tmp_path), "token": "mesh", "pin_file": str(tmp_path / "pin"), key: value}
     (path := tmp_path / "n.json").write_text(json.dumps({"connect": {"pkcs11": device}}))
 
-    assert main(["validate", f"-data-dir={tmp_path}", str(path)], {"CASERVER_NODE_NAME": "n1"}) == 0
+    assert main(["validate", f"-data-dir={tmp_path}", str(path)], {"CASERVER_NODE_NAME": "n1"}) == code
 
-    assert f"connect.pkcs11.module: {shown}: " in capsys.readouterr().err
+    assert f"connect.pkcs11.{key}: {shown}" in capsys.readouterr().err
