@@ -6,14 +6,10 @@ only when it runs them.
 
 from __future__ import annotations
 
-import atexit
-import gc
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 
-from caserver.cli.garbage import collect_as_usual, collect_rarely
 from caserver.former import keep_names
 
 # Before the slow imports: configuration tools send a reload right after the start. Every entry point imports this module.
@@ -26,23 +22,12 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
     """Run one command; ``arguments`` without the program's name."""
     if arguments is None:  # the process is ours
+        from caserver.cli.garbage import collect_rarely  # noqa: PLC0415 - reloads are held before any other module loads
+
         collect_rarely()
-        atexit.register(gc.freeze)
     from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after that
 
     return run(list(sys.argv[1:] if arguments is None else arguments), os.environ if environ is None else environ)
-
-
-@contextmanager
-def loading() -> Iterator[None]:
-    """Load a program that keeps running. Its modules are exempt from garbage collection, which then works as usual."""
-    gc.disable()
-    try:
-        yield
-        gc.freeze()
-    finally:
-        collect_as_usual()
-        gc.enable()
 
 
 keep_names(__name__)

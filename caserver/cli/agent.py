@@ -10,10 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli import loading
 from caserver.cli.api import API, api_flags, client_settings
 from caserver.cli.consul_flags import consul_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.garbage import loading
 from caserver.cli.output import complain, format_flag, listed_faults, say, show
 from caserver.cli.results import conclude
 from caserver.common.environment import SystemClock, SystemEntropy

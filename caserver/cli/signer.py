@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.cli import loading
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.garbage import loading
 
 
 def _signer(parsed: Parsed, environ: Mapping[str, str]) -> int:

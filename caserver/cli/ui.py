@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.cli import loading
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, Flag, Parsed, Takes
+from caserver.cli.garbage import loading
 
 
 def _ui(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -7,9 +7,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli import loading
 from caserver.cli.api import API_FLAGS, client_settings, token_file
 from caserver.cli.flags import Command, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.garbage import loading
 
 if TYPE_CHECKING:
     from caserver.host.workload.settings import Settings
