@@ -22,8 +22,8 @@ def behind(node):
     return {each["Service"]: (each["HoldersBehind"], each["HoldersUnknown"]) for each in found}
 
 
-def run_host(home, node):
-    """Let the agent of a host log in and get a new leaf of ``shop``."""
+def agent_of_host(home, node):
+    """Return the agent of a host, which logs in and gets a new leaf of ``shop``."""
     out = home / node.name
     out.mkdir(parents=True)
     if not (home / "token").exists():
@@ -31,16 +31,15 @@ def run_host(home, node):
         (home / "token").write_text(made.json()["JoinToken"])
     join = f'join {{ token_file = "{home}/token" key_file = "{home}/key" }}'
     (out / "w.hcl").write_text(f'servers = ["{node.url}"]\n{join}\nworkload "shop" {{ directory = "{out}/shop" }}')
-    with WorkloadAgent(out, f"-config-file={out}/w.hcl"):
-        pass
+    return WorkloadAgent(out, f"-config-file={out}/w.hcl")
 
 
 def test_the_host_that_is_behind_stays_known(tmp_path):
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
         leader, (one, other) = cluster.leader(), cluster.followers()
         root = read(one, "/v1/connect/ca/roots")["ActiveRootID"]
-        run_host(tmp_path / "east", one)
-        run_host(tmp_path / "west", leader)
+        with agent_of_host(tmp_path / "east", one), agent_of_host(tmp_path / "west", leader):
+            pass
         read(one, f"{LEAF}web")
         read(one, f"{LEAF}batch")
 
@@ -48,10 +47,10 @@ def test_the_host_that_is_behind_stays_known(tmp_path):
         one.put("/v1/connect/ca/distrust", token=MANAGEMENT).json()
         assert "shop on host west" in cli(one, f"withdraw -dry-run {root}")
         cluster.resume(other)
-        run_host(tmp_path / "east", other)
-        read(other, f"{LEAF}web")
         expected = {"batch": (1, False), "shop": (1, False)}
-        wait_for("equal answers", lambda: all(behind(node) == expected for node in cluster) or None)
+        with agent_of_host(tmp_path / "east", other):  # it is ready before it has reported
+            read(other, f"{LEAF}web")
+            wait_for("equal answers", lambda: all(behind(node) == expected for node in cluster) or None)
 
         for node, end in ((leader, cluster.kill), (one, cluster.stop), (other, cluster.stop)):
             end(node)
@@ -90,4 +89,4 @@ def test_a_replaced_pod_of_an_agent_does_not_stay_behind(tmp_path):
         assert names() == ["node", "restarted"]
 
         with agent("successor", 'holder = "node"'):
-            assert names() == ["restarted"]
+            wait_for("the report of the successor", lambda: names() == ["restarted"] or None)
