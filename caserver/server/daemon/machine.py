@@ -22,7 +22,6 @@ from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.node import frames
-from caserver.server.providers.pkcs11 import provider  # noqa: F401 - later, files may be replaced, or descriptors used up
 from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.registry import all_providers

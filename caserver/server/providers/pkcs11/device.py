@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol, TypeVar, cast
 
-import structlog
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import load_der_public_key
@@ -23,8 +22,6 @@ NOT_SET_UP = "its settings name no device; add connect { pkcs11 { module, token,
 
 T = TypeVar("T")
 _Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
-
-_log = structlog.get_logger("caserver.providers.pkcs11.device")
 
 
 class Module(Protocol):
@@ -56,8 +53,11 @@ class Device:
         (result,) = await self._run([Create(name.label, key_type, bits)])
         key = self.key(name.label, result.keys[0].public_key)
         key.warnings = _export_warnings(result.keys[0])
+        import structlog  # noqa: PLC0415 - a server has loaded it, and commands that only read a configuration need not
+
+        log = structlog.get_logger("caserver.providers.pkcs11.device")
         for warning in key.warnings:
-            _log.warning("the new CA key has a warning", key=name.label, warning=warning)
+            log.warning("the new CA key has a warning", key=name.label, warning=warning)
         return key
 
     @asynccontextmanager

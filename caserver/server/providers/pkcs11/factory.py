@@ -1,14 +1,11 @@
 """Reads the configuration of the provider ``pkcs11``, and builds it.
 
 The replicated configuration names only a key. Module, token and PIN are settings of each server, because a module is code.
-Commands read a configuration without the code that uses a device, so it is imported late. A server loads it at its start.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cached_property
-from typing import TYPE_CHECKING
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Fields
@@ -19,7 +16,9 @@ from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.builtin.factory import read_root_cert
 from caserver.server.providers.builtin.provider import Root
 from caserver.server.providers.known_keys import PKCS11_SETTINGS
+from caserver.server.providers.pkcs11.device import Device, Module
 from caserver.server.providers.pkcs11.labels import is_trial_label
+from caserver.server.providers.pkcs11.provider import DeviceProvider
 from caserver.server.providers.ports import Provider, ProviderFactory, SharedDevice
 from caserver.server.state.settings.config_reader import ConfigReader
 from caserver.server.state.settings.configuration import CAConfiguration, Reading, same_pem
@@ -28,9 +27,6 @@ from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, KeyName
 from caserver.server.state.views.held_keys import key_of
 from caserver.server.state.views.lineage import lineage
-
-if TYPE_CHECKING:
-    from caserver.server.providers.pkcs11.device import Device, Module
 
 LABEL_MAX = 128  # characters
 _OF_SERVER = "set it in the file of each server: connect { pkcs11 { module, token, pin_file } }"
@@ -59,6 +55,7 @@ class Pkcs11Factory(ProviderFactory):
     """The provider ``pkcs11``."""
 
     keys = keys_of(PKCS11_SETTINGS)
+    device: Device
 
     def __init__(
         self,
@@ -71,15 +68,8 @@ class Pkcs11Factory(ProviderFactory):
         server: str = "",
     ) -> None:
         """``module`` is None on a server without a device. ``server`` is its name, for errors."""
-        self._module, self._server, self.shared = module, server, shared
+        self.device, self.shared = Device(module, server), shared
         self._clock, self._entropy, self._workers = clock, entropy, workers
-
-    @cached_property
-    def device(self) -> Device:  # type: ignore[override]  # a cached property can be set, too
-        """The device of this server."""
-        from caserver.server.providers.pkcs11.device import Device  # noqa: PLC0415 - see above
-
-        return Device(self._module, self._server)
 
     def read(self, reading: Reading) -> CAConfiguration:
         """Read the operator's key and root. Those in force stay unless the configuration names others."""
@@ -116,8 +106,6 @@ class Pkcs11Factory(ProviderFactory):
         signing_key: SignOnlyKey | None,
     ) -> Provider:
         """Build the provider."""
-        from caserver.server.providers.pkcs11.provider import DeviceProvider  # noqa: PLC0415 - see above
-
         known = None
         if root is not None and root.key_name:
             pem = lineage(root).issuer
