@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 
 from msgspec import Raw, Struct, field
+
+from caserver.common.text.times import format_time
 
 GROUP = "certificates.k8s.io"
 VERSIONS = ("v1", "v1beta1", "v1alpha1")  # newest first
@@ -173,7 +175,7 @@ class Bundle(Object, frozen=True):
 
 def stamp(seconds: float) -> str:
     """Return epoch seconds as Kubernetes writes them."""
-    return datetime.fromtimestamp(int(seconds), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return format_time(int(seconds))
 
 
 def verdict(kind: str, reason: str, message: str, at: float) -> dict[str, Any]:
