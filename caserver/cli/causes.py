@@ -9,6 +9,7 @@ import re
 
 from caserver.cli.style import is_released
 from caserver.client.client import DEFAULT_ADDRESS
+from caserver.common.net.tls_errors import NOT_TLS
 
 _ADMIN_SHELL = "run `. cluster/admin.env` in this shell; `caserver init` has written that file"
 _REQUEST = r'\b(?:Get|Put|Post|Patch|Delete) "(https?://[^/"]*+)[^"]*+": '
@@ -67,7 +68,7 @@ _RULES = (
     (r'("[^"\n]*")|\[Errno \d+\] ', r"\1"),  # a quoted value stays as it is
     # The connection
     (
-        r"tls: (?:WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|PACKET_LENGTH_TOO_LONG)\nName the CA .*",
+        rf"tls: (?:{'|'.join(NOT_TLS)})\nName the CA .*",
         "tls: the answer is not TLS\nUse the HTTPS port of the server, or write http://",
     ),
     (

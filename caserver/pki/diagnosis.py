@@ -15,6 +15,7 @@ from itertools import takewhile
 from cryptography import x509
 from msgspec import Struct, field
 
+from caserver.common.net.tls_errors import NOT_TLS
 from caserver.common.text.fields import ROOT_ID_SHOWN, Secret
 from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.pem import NO_PEM
@@ -40,8 +41,6 @@ _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=leaf.crt -key-out=leaf.key"
 _BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:"  # which gives no names of a host
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
-# Errors of OpenSSL for an answer without TLS; the name depends on its version.
-_PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 
 
 class Root(Struct, frozen=True):
@@ -358,7 +357,7 @@ def check_connection(error: OSError, address: str) -> Check:
     elif isinstance(error, TimeoutError):
         problem = f"{address} does not answer"
         remedy = "check the firewall, the service, and whether this is its port for TLS"
-    elif reason in _PLAIN:
+    elif reason in NOT_TLS:
         problem = f"{address} answers without TLS, perhaps with plain HTTP"
         remedy = "turn TLS on there, or use the port of its proxy"
     else:
