@@ -1,4 +1,4 @@
-"""Which servers get the token from a command that follows a change of the cluster secret."""
+"""During a change of the cluster secret, a command sends its token only to a verified server."""
 
 import socket
 import ssl

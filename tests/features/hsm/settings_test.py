@@ -58,7 +58,11 @@ def test_a_pin_file_that_others_can_read_gets_a_warning(tmp_path, mode, expected
 
 @pytest.mark.parametrize(
     ("label", "fault"),
-    [("pkcs11:object=root?pin-value=4711", "URI"), (trial_label("2a3b4c5d-1111-2222-3333-444444444444"), "dry run")],
+    [
+        ("pkcs11:object=root?pin-value=4711", "URI"),
+        ("caserver-2a3b4c5d-dry-run", "dry run"),
+        (trial_label("2a3b4c5d-1111-2222-3333-444444444444"), "dry run"),
+    ],
 )
 def test_a_key_label_is_neither_a_uri_nor_that_of_a_dry_run(label, fault):
     with pytest.raises(InvalidConfig, match=fault) as caught:
