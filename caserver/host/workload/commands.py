@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 import structlog
 
-from caserver.common.awaiting import wait_at_most, within
+from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, SystemClock
 from caserver.host.workload.programs import start_problem
@@ -197,10 +197,15 @@ async def execute(command: Command, limit: float = TIMEOUT) -> str:
     Its output goes to standard error. After the timeout, or if this call is cancelled, it is killed together with the programs
     that it has started.
     """
+    starting = asyncio.ensure_future(
+        asyncio.create_subprocess_exec(*command, stdin=subprocess.DEVNULL, stdout=sys.stderr, start_new_session=True)
+    )
     try:
-        process = await asyncio.create_subprocess_exec(
-            *command, stdin=subprocess.DEVNULL, stdout=sys.stderr, start_new_session=True
-        )
+        process = await shielded(starting)
+    except asyncio.CancelledError:  # if the start were cancelled, asyncio would kill the program without its children
+        with contextlib.suppress(OSError, ValueError):
+            await _kill(await starting)
+        raise
     except OSError as exc:
         return start_problem(command[0], exc.errno) or str(exc)
     except ValueError as exc:
@@ -210,11 +215,16 @@ async def execute(command: Command, limit: float = TIMEOUT) -> str:
     except TimeoutError:
         return f"it did not end within {limit:g} s"
     finally:
-        if process.returncode is None:
-            with contextlib.suppress(OSError):  # such as sudo, which only root can kill
-                os.killpg(process.pid, signal.SIGKILL)
-                await process.wait()
+        await _kill(process)
     if not code:
         return ""
     cause = start_problem(command[0])  # env starts, and only then misses the interpreter
     return f"exit code {code}" + (cause and f": {cause}")
+
+
+async def _kill(process: asyncio.subprocess.Process) -> None:
+    """Kill a program that still runs, together with the programs that it has started."""
+    if process.returncode is None:
+        with contextlib.suppress(OSError):  # such as sudo, which only root can kill
+            os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()

@@ -154,6 +154,21 @@ async def test_a_program_does_not_delay_the_end_of_the_agent(tmp_path: Path) -> 
         fcntl.flock(file, fcntl.LOCK_EX)  # the killed child of the shell may hold it for another moment
 
 
+async def test_a_program_that_is_cancelled_during_its_start_ends_with_its_children(tmp_path: Path) -> None:
+    lock, started = tmp_path / "lock", tmp_path / "started"
+    os.mkfifo(started)
+    task = asyncio.create_task(execute(("sh", "-c", f"exec 9>{lock}; flock 9; sleep 1000 & echo > {started}; wait")))
+    for _ in range(2):  # the program runs then, but asyncio has not returned it yet
+        await asyncio.sleep(0)
+    started.read_text()
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+    with lock.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)  # waits as long as one of them lives
+
+
 async def test_a_command_can_fail_for_days() -> None:
     programs = Programs()
     programs.problems = ["exit code 1"] * 1100
