@@ -218,4 +218,5 @@ def test_no_handshake_fails_on_the_way_through_an_hsm(tmp_path):
 
         mesh.check()
         check_wrong_server(mesh)
-    assert hsm.module_processes() == {}
+    # The last servers are killed, and their children end a moment later by themselves.
+    wait_for("the end of all processes with the module", lambda: hsm.module_processes() == {} or None)
