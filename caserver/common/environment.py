@@ -103,11 +103,13 @@ class SystemEntropy:
         return random.uniform(low, high)
 
     def private_key(self, kind: str, bits: int) -> PrivateKey:
-        """Create an EC or RSA key."""
+        """Create an EC, RSA or ML-DSA key."""
         from cryptography.hazmat.primitives.asymmetric import ec, rsa  # noqa: PLC0415 - see above
 
-        from caserver.common.key_types import CURVES  # noqa: PLC0415
+        from caserver.common.key_types import CURVES, MLDSA_KEYS  # noqa: PLC0415
 
+        if kind == "mldsa":
+            return MLDSA_KEYS[bits].generate()
         if kind == "rsa":
             return rsa.generate_private_key(public_exponent=65537, key_size=bits)
         return ec.generate_private_key(CURVES[bits])

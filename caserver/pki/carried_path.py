@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from caserver.pki.certificates import load_certificate
-from caserver.pki.chain import leads_to, same_authority
+from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX, leads_to, same_authority
+from caserver.pki.sizes import der_bytes
 
 
 def in_one_path(start: str, links: Sequence[str], listed: Sequence[str], *, came_from: str = "") -> tuple[str, ...]:
@@ -24,7 +25,8 @@ def in_one_path(start: str, links: Sequence[str], listed: Sequence[str], *, came
         circle = next((at for at in range(length, len(path)) if certifies(path[at], step)), len(path))
         path[circle:] = [step]
         issuers = [pem for pem in listed if signed_by(step, pem)]
-        if issuers and (missing.intersection(issuers) or listed.index(issuers[0]) < end):
+        fits = sum(map(der_bytes, path)) <= CROSS_SIGNED_BYTES_MAX
+        if fits and issuers and (missing.intersection(issuers) or listed.index(issuers[0]) < end):
             length, end, missing = len(path), listed.index(issuers[0]), missing.difference(issuers)
         step = next((pem for pem in unused if signed_by(path[-1], pem)), None)
     return tuple(path[:length])

@@ -31,6 +31,7 @@ from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.former import keep_names
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
+from caserver.pki.post_quantum.parameters import OIDS, name_of_key
 from caserver.pki.spiffe import signing_uri
 
 ROOT_NAME_LETTERS = 8  # base 36, after "pri-"
@@ -77,6 +78,18 @@ LEAF_KEY_USAGE = x509.KeyUsage(
     key_encipherment=True,
     data_encipherment=True,
     key_agreement=True,
+    key_cert_sign=False,
+    crl_sign=False,
+    encipher_only=False,
+    decipher_only=False,
+)
+# RFC 9881 5: an ML-DSA key only signs, so it must not have the bits for encipherment and key agreement.
+_MLDSA_LEAF_KEY_USAGE = x509.KeyUsage(
+    digital_signature=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
     key_cert_sign=False,
     crl_sign=False,
     encipher_only=False,
@@ -215,6 +228,17 @@ def public_key_der(holder: x509.Certificate | x509.CertificateSigningRequest) ->
     return keys.public_key_der(holder.public_key())
 
 
+def has_mldsa_signature(signed: x509.Certificate | x509.CertificateSigningRequest) -> bool:
+    """Return whether an ML-DSA key has signed a certificate or CSR."""
+    return signed.signature_algorithm_oid.dotted_string in OIDS
+
+
+def uses_mldsa(pem: str) -> bool:
+    """Return whether a certificate has an ML-DSA key or signature. A program without ML-DSA cannot load a chain with it."""
+    certificate = load_certificate(pem)
+    return has_mldsa_signature(certificate) or certificate.public_key_algorithm_oid.dotted_string in OIDS
+
+
 def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     """Return whether ``certificate`` names ``issuer`` and carries its signature."""
     try:
@@ -231,7 +255,7 @@ class CertificateFacts(Struct, frozen=True):
     serial: int
     not_before: int
     not_after: int
-    key_type: str  # "ec" | "rsa"
+    key_type: str  # "ec" | "rsa" | "mldsa"
     key_bits: int
     signing_key_id: str  # subject key identifier in hex with colons, or empty
     subject: str  # RFC 4514
@@ -301,10 +325,13 @@ def make_root(
 def sign_certificate(
     builder: x509.CertificateBuilder, key: PrivateKey, algorithm: hashes.SHA256 | hashes.SHA384 | hashes.SHA512
 ) -> x509.Certificate:
-    """Sign with RSA PKCS#1 v1.5 or deterministic ECDSA (RFC 6979), which need no randomness."""
+    """Sign with RSA PKCS#1 v1.5 or deterministic ECDSA (RFC 6979), which need no randomness, or with ML-DSA.
+
+    ML-DSA takes no hash, and its signature differs each time.
+    """
     if keys.is_ec(key):
         return builder.sign(key, algorithm, ecdsa_deterministic=True)
-    return builder.sign(key, algorithm)
+    return builder.sign(key, None if keys.is_mldsa(key) else algorithm)
 
 
 def issuer_key_identifier(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier | None:
@@ -432,6 +459,11 @@ def leaf_subject(template: LeafTemplate) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, template.common_name)] if template.common_name else [])
 
 
+def leaf_key_usage(template: LeafTemplate) -> x509.KeyUsage:
+    """Return the key usage of a leaf."""
+    return _MLDSA_LEAF_KEY_USAGE if name_of_key(template.public_key) else LEAF_KEY_USAGE
+
+
 def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.CertificateBuilder:
     """Return the unsigned leaf; ``leaf_der`` must produce the same bytes.
 
@@ -447,7 +479,7 @@ def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.Certi
         .serial_number(template.serial)
         .not_valid_before(datetime.fromtimestamp(template.not_before, UTC))
         .not_valid_after(datetime.fromtimestamp(template.not_after, UTC))
-        .add_extension(LEAF_KEY_USAGE, critical=True)
+        .add_extension(leaf_key_usage(template), critical=True)
         .add_extension(LEAF_EXTENDED_KEY_USAGE, critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier(digest), critical=False)

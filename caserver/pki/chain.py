@@ -21,7 +21,6 @@ from caserver.errors import ProviderRefused
 from caserver.pki import certificates
 from caserver.pki.certificates import (
     LEAF_EXTENDED_KEY_USAGE,
-    LEAF_KEY_USAGE,
     LeafTemplate,
     extension,
     is_issued_by,
@@ -33,6 +32,9 @@ from caserver.pki.certificates import (
 # Cross-signed certificates that a leaf carries in every handshake. Eight of RSA-4096 roots have 10 kB, which still fits into
 # TCP's first flight. Only proxies that trust a root more than eight rotations old need more.
 CROSS_SIGNED_MAX = 8
+# Bytes of DER in these certificates: four of ML-DSA-65, or three of ML-DSA-87. With the largest leaf, the chain stays
+# below the 32 KiB that Java accepts in a handshake message. Envoy, gRPC and Go close the connection a little later.
+CROSS_SIGNED_BYTES_MAX = 23_500
 OVERLAP_MIN = timedelta(days=7)  # in which new leaves carry a new cross-signed certificate; its lifetime in Consul
 _EXTERNAL_BACKDATED_MAX = 3600  # seconds by which an external provider may date a leaf before our own NotBefore
 
@@ -103,7 +105,7 @@ def _leaf_faults(leaf: x509.Certificate, template: LeafTemplate, issuer: x509.Ce
         ("wrong public key", public_key_der(leaf) == template.public_key),
         (f"the subject is not {template.common_name or 'empty'}", leaf.subject == certificates.leaf_subject(template)),
         ("wrong names, or they are not critical", _has_only_names(leaf, template)),
-        ("wrong key usage", extension(leaf, x509.KeyUsage) == LEAF_KEY_USAGE),
+        ("wrong key usage", extension(leaf, x509.KeyUsage) == certificates.leaf_key_usage(template)),
         ("wrong extended key usage", purposes is not None and set(purposes) == set(LEAF_EXTENDED_KEY_USAGE)),
         ("not marked CA:FALSE", constraints is not None and not constraints.ca),
         ("the serial number is not positive", leaf.serial_number > 0),

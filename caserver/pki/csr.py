@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import SignatureAlgorithmOID
 from msgspec import Struct
 
-from caserver.common.key_types import PrivateKey
+from caserver.common.key_types import MLDSAPublicKey, PrivateKey
 from caserver.common.text import forms, pem
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
@@ -58,11 +58,11 @@ def make_csr(key: PrivateKey, spiffe_uri: str) -> str:
 
 
 def sign_csr(builder: x509.CertificateSigningRequestBuilder, key: PrivateKey) -> str:
-    """Sign a CSR without randomness (RFC 6979 for EC keys) and encode it as PEM."""
+    """Sign a CSR and encode it as PEM. Only an ML-DSA key uses randomness; EC keys follow RFC 6979."""
     if keys.is_ec(key):
         request = builder.sign(key, hashes.SHA256(), ecdsa_deterministic=True)
     else:
-        request = builder.sign(key, hashes.SHA256())
+        request = builder.sign(key, None if keys.is_mldsa(key) else hashes.SHA256())
     return request.public_bytes(Encoding.PEM).decode()
 
 
@@ -130,16 +130,17 @@ def proven_key(request: x509.CertificateSigningRequest) -> bytes:
         algorithm = request.signature_hash_algorithm
     except (ValueError, UnsupportedAlgorithm) as exc:
         raise InvalidCSR(f"the key type or signature algorithm of the CSR is not supported; {KEY_POLICY}") from exc
-    public_key = allowed_key(public_key, "the CSR")
-    if not isinstance(algorithm, keys.STRONG_HASHES):
-        raise InvalidCSR("the CSR is not signed with SHA-256, SHA-384 or SHA-512")
+    if not isinstance(public_key, MLDSAPublicKey):  # it needs no hash, and the grant of the service must allow it
+        public_key = allowed_key(public_key, "the CSR")
+        if not isinstance(algorithm, keys.STRONG_HASHES):
+            raise InvalidCSR("the CSR is not signed with SHA-256, SHA-384 or SHA-512")
     if not _is_signed(request, public_key):
         raise InvalidCSR("the signature of the CSR does not match its key; sign the CSR with the key that it contains")
     return keys.public_key_der(public_key)
 
 
-def allowed_key(public_key: object, source: str) -> keys.PublicKey:
-    """Return the key if a leaf may have it; otherwise InvalidCSR, which names its ``source``."""
+def allowed_key(public_key: object, source: str) -> keys.ClassicalPublicKey:
+    """Return the key if every leaf may have it; otherwise InvalidCSR, which names its ``source``."""
     if isinstance(public_key, ec.EllipticCurvePublicKey):
         fault = None if public_key.curve.name in LEAF_CURVES else f"its curve is {public_key.curve.name}"
     elif isinstance(public_key, rsa.RSAPublicKey):

@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from itertools import takewhile
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct, field
 
 from caserver.common.net.tls_errors import NOT_TLS
@@ -25,7 +26,7 @@ from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.pki import keys
 from caserver.pki.carried_path import certifies, in_one_path
 from caserver.pki.certificates import extension, key_id, load_certificate, public_key_der, uri_sans
-from caserver.pki.chain import CROSS_SIGNED_MAX, OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
+from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
 from caserver.pki.checks import SKEW_MAX, Check, check_clock, check_service_names  # noqa: F401 - releases had all here
 from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
@@ -34,6 +35,7 @@ from caserver.pki.granted_names import by_kind, host_names
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
+from caserver.pki.sizes import is_full
 from caserver.pki.spiffe import ServiceID, is_chosen, parse_service_uri
 
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
@@ -99,7 +101,7 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     ]
     accepting = bundle.accepting(issuers, chain, now)
     # A root may be listed only because leaves of a later former root have chains to it.
-    former = accepting if len(chain) < CROSS_SIGNED_MAX else []
+    former = [] if is_full([len(each.public_bytes(Encoding.DER)) for each in chain]) else accepting
     passed = [each for root in former for each in bundle.accepting(root.chain(now), (), now)]
     refusing = [root for root in bundle.roots if root not in (*accepting, *passed) and unexpired([root.pem], now)]
     sure = _within_overlap(bundle, issuers, chain, now)

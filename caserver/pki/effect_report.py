@@ -67,6 +67,8 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     due_in: Annotated[int, Meta(ge=0, le=DUE_MAX, description="With RestartDue: the seconds until then.")] = 0
     serves_bundle: Annotated[bool, Meta(description="Other trust domains can read the roots at this service.")] = False
     unchecked: Annotated[bool, Meta(description="No look at the program has ruled out former roots.")] = False
+    trial: Annotated[Tag | None, Meta(description="The latest X-Caserver-Trial for which it has a verdict.")] = None
+    verdict: Annotated[str, Meta(max_length=32, description="A code; Accepts if the program accepts ML-DSA.")] = ""
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

@@ -13,7 +13,6 @@ from msgspec import Struct
 from caserver.common.text import forms
 from caserver.common.text.fields import format_go_duration
 from caserver.common.text.times import format_time
-from caserver.errors import InvalidConfig
 from caserver.pki import keys
 from caserver.pki.certificates import (
     extension,
@@ -181,9 +180,7 @@ def key_usage_fault(intermediate: x509.Certificate) -> str | None:
 
 def key_problem(certificate: x509.Certificate) -> str | None:
     """Return why proxies would not accept the key of a CA."""
-    try:
-        keys.key_info(_key(certificate))
-    except InvalidConfig:
+    if not isinstance(_key(certificate), keys.ClassicalPublicKey):
         return "has a key that is neither EC nor RSA"
     fault = keys.public_key_fault(certificate.public_key())
     return fault and f"has a key that is refused: {fault}"

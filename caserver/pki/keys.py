@@ -1,6 +1,6 @@
-"""Read, write and check EC and RSA keys.
+"""Read, write and check EC, RSA and ML-DSA keys.
 
-``load_private_key`` and ``public_key_fault`` define which keys a CA may use.
+``public_key_fault`` defines which keys may come from outside for a CA. An ML-DSA key of a CA is always generated here.
 """
 
 from __future__ import annotations
@@ -21,12 +21,14 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from caserver.common.key_types import CURVES, PrivateKey
+from caserver.common.key_types import CURVES, MLDSAPrivateKey, MLDSAPublicKey, PrivateKey
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
+from caserver.pki.post_quantum.parameters import name_of_key, type_and_bits
 
-PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
+ClassicalPublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
+PublicKey = ClassicalPublicKey | MLDSAPublicKey
 
 MIN_RSA_BITS = 2048
 MAX_RSA_BITS = 8192  # longer keys cost every verifier milliseconds in each handshake
@@ -44,7 +46,7 @@ _UNREADABLE = f"the PEM block contains no readable private key; {_CONVERT}"
 
 
 def load_private_key(text: Secret, *, trusted: bool = False) -> PrivateKey:
-    """Read a CA key in SEC1, PKCS#1 or PKCS#8 PEM; InvalidConfig explains a refusal without showing the text.
+    """Read a key in SEC1, PKCS#1 or PKCS#8 PEM; InvalidConfig explains a refusal without showing the text.
 
     ``trusted`` skips the slow check of RSA numbers for keys that this program generated or accepted before.
     """
@@ -54,6 +56,8 @@ def load_private_key(text: Secret, *, trusted: bool = False) -> PrivateKey:
         key = load_pem_private_key(block.encode(), password=None, unsafe_skip_rsa_key_validation=True)
     except (ValueError, TypeError, UnsupportedAlgorithm):  # no cause: its text may contain key bytes
         raise InvalidConfig(f"{_HEADING}: {_UNREADABLE}") from None
+    if isinstance(key, MLDSAPrivateKey):
+        return key
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise InvalidConfig(f"{_HEADING}: unsupported key type; give an EC (P-256, P-384, P-521) or RSA key")
     fault = public_key_fault(key.public_key())
@@ -125,7 +129,9 @@ def sec1_pem(key: PrivateKey) -> str:
 
 
 def service_key(key: PrivateKey) -> tuple[str, bytes]:
-    """Return a new P-256 key as SEC1 PEM, and its public key (SubjectPublicKeyInfo, DER)."""
+    """Return a new key as PEM, and its public key (SubjectPublicKeyInfo, DER). P-256 has SEC1, and ML-DSA has PKCS#8."""
+    if not is_ec(key):
+        return pkcs8_pem(key).reveal(), public_key_der(key.public_key())
     der = key.private_bytes(Encoding.DER, PrivateFormat.TraditionalOpenSSL, NoEncryption())
     return encode_pem("EC PRIVATE KEY", der), P256_HEAD + der[-P256_POINT_BYTES:]  # SEC1 ends with the public point
 
@@ -136,11 +142,13 @@ def encode_pem(label: str, der: bytes) -> str:
 
 
 def key_info(public_key: object) -> tuple[str, int]:
-    """Return the key type (``ec`` or ``rsa``) and its bits; InvalidConfig with Consul's text for other types."""
+    """Return the key type (``ec``, ``rsa`` or ``mldsa``) and its bits; InvalidConfig with Consul's text for other types."""
     if isinstance(public_key, ec.EllipticCurvePublicKey):
         return "ec", public_key.curve.key_size
     if isinstance(public_key, rsa.RSAPublicKey):
         return "rsa", public_key.key_size
+    if isinstance(public_key, MLDSAPublicKey):
+        return type_and_bits(name_of_key(public_key_der(public_key)))
     raise InvalidConfig("error extracting root key info: unsupported key type")
 
 
@@ -162,6 +170,11 @@ def colon_hex(value: bytes) -> str:
 def is_ec(key: PrivateKey) -> bool:
     """Return whether the key is an elliptic-curve key."""
     return isinstance(key, ec.EllipticCurvePrivateKey)
+
+
+def is_mldsa(key: object) -> bool:
+    """Return whether a private or public key is an ML-DSA key."""
+    return isinstance(key, MLDSAPrivateKey | MLDSAPublicKey)
 
 
 def root_hash(key: PrivateKey | PublicKey) -> hashes.SHA256 | hashes.SHA384 | hashes.SHA512:

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import hashlib
 from datetime import UTC, datetime
+from typing import cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.common.key_types import PrivateKey
@@ -70,7 +71,7 @@ def _alternative_name_header(size: int, *, critical: bool) -> bytes:
 
 
 class LeafSigner:
-    """A signing certificate and its key; thread-safe. The same template always gives the same bytes."""
+    """A signing certificate and its key; thread-safe. Except with ML-DSA, a template always gives the same bytes."""
 
     def __init__(self, certificate_pem: str, key: PrivateKey) -> None:
         self._certificate = certificates.load_certificate(certificate_pem)
@@ -83,7 +84,7 @@ class LeafSigner:
 
     def sign(self, template: LeafTemplate) -> str:
         """Sign a leaf and return it as PEM with a final newline."""
-        if not is_plain_p256(template.public_key):
+        if not is_plain_p256(template.public_key) or keys.is_mldsa(self._key):
             return self.sign_by_builder(template)
         unsigned = self._unsigned(template)
         signature = self._signature(unsigned)
@@ -130,7 +131,7 @@ class LeafSigner:
     def _signature(self, unsigned: bytes) -> bytes:
         if isinstance(self._key, ec.EllipticCurvePrivateKey):
             return self._key.sign(unsigned, _ECDSA)
-        return self._key.sign(unsigned, padding.PKCS1v15(), hashes.SHA256())
+        return cast("rsa.RSAPrivateKey", self._key).sign(unsigned, padding.PKCS1v15(), hashes.SHA256())
 
 
 def is_plain_p256(public_key: bytes) -> bool:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.padding import MGF1, PSS
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtensionOID
 
-from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, public_key_der
+from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, has_mldsa_signature, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
 from caserver.pki.keys import STRONG_HASHES
 from caserver.pki.name_constraints import exclusions, form_problems, is_readable, shown, subject_names, subtrees
@@ -157,7 +157,7 @@ def is_too_large(oid: x509.ObjectIdentifier) -> bool:
 
 
 def _signature_problem(authority: x509.Certificate, issuer: x509.Certificate) -> str | None:
-    if not has_strong_hash(authority):
+    if not (has_strong_hash(authority) or has_mldsa_signature(authority)):
         return "is not signed with SHA-256, SHA-384 or SHA-512"
     key, digest = issuer.public_key(), authority.signature_hash_algorithm
     if isinstance(authority.signature_algorithm_parameters, PSS) and isinstance(key, RSAPublicKey) and digest:

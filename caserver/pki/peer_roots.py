@@ -62,7 +62,7 @@ def check_peer_roots(
         _by_names(bundle, active, request, now),
         "give -cert and -key with a leaf of the active root",
     )
-    if own and accepts([_with_wrong_signature(own[0])]):
+    if own and accepts([with_wrong_signature(own[0])]):
         remedy = "its handshake also accepts an invalid certificate; check that it verifies its clients"
         found["peer"] = _UNVERIFIED
     elif own:
@@ -106,7 +106,7 @@ def verifies_with(
     two ways to a root counts.
     """
     (chain, key), direct = own, _up_to(roots, own[0])
-    if not direct or accepts([_with_wrong_signature(chain[0]), *direct[1:]], key):
+    if not direct or accepts([with_wrong_signature(chain[0]), *direct[1:]], key):
         return None
     if not accepts(direct, key):
         others = (each for each in (own, *earlier) if each[0][-1].issuer != direct[-1].issuer)
@@ -191,7 +191,7 @@ def _removed(name: str) -> Check:
     return Check(_NAME, problem, f"{_RESTART}. Just after a restore, wait: agents keep a lost root for two minutes")
 
 
-def _with_wrong_signature(leaf: x509.Certificate) -> x509.Certificate:
+def with_wrong_signature(leaf: x509.Certificate) -> x509.Certificate:
     """Return a leaf that every verifier rejects. Some servers, such as nginx, say so only after the handshake."""
     der = leaf.public_bytes(Encoding.DER)
     return x509.load_der_x509_certificate(der[:-1] + bytes([der[-1] ^ 1]))

@@ -4,11 +4,13 @@ In each handshake, both sides present the same leaf and trust the same bundle. O
 server and as a client. OpenSSL verifies the chain, but only at the present time. So the certificates that are not valid at the
 given time are removed first. A chain that OpenSSL accepts must also pass the stricter rules of ``paths``.
 What only Java rejects is a warning.
+
+An OpenSSL without ML-DSA cannot load a chain with it. Then only the rules of ``paths`` apply, so that a revocation
+works on every server.
 """
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Iterable
 from datetime import datetime
 
@@ -19,15 +21,12 @@ from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.former import keep_names
-from caserver.pki.certificates import extension, load_certificate, read_all
+from caserver.pki.certificates import extension, load_certificate, read_all, uses_mldsa
 from caserver.pki.chain import time_fault, unexpired
+from caserver.pki.handshakes import handshake_failure
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.paths import leaf_refusal
-from caserver.pki.tls import client_context, server_context
-
-_NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL; the ssl module has no name for it
-_MAX_ROUNDS = 16  # a TLS 1.3 handshake needs three
-_PING = b"\x00"
+from caserver.pki.post_quantum.library import has_mldsa
 
 
 class Credentials(Struct, frozen=True):
@@ -71,64 +70,14 @@ def _failure(cell: Cell, at: datetime) -> str | None:
         hops, bundle = unexpired(certificates[1:], at), unexpired(cell.bundle, at)
     except InvalidConfig as exc:
         return f"a certificate of the chain is not readable: {exc.detail}"
-    fault = time_fault(leaf, at) or _handshake_failure("".join((certificates[0], *hops)), cell.endpoint.key_pem, bundle)
-    if fault or cell.openssl_only:
+    chain = (certificates[0], *hops)
+    can_shake = not any(map(uses_mldsa, chain)) or has_mldsa()
+    fault = (
+        time_fault(leaf, at) or (can_shake and handshake_failure("".join(chain), cell.endpoint.key_pem, bundle)) or None
+    )
+    if fault or (cell.openssl_only and can_shake):
         return fault
     return leaf_refusal(leaf, [*map(load_certificate, hops)], [*map(load_certificate, bundle)])
-
-
-def _handshake_failure(chain: str, key: Secret, bundle: tuple[str, ...]) -> str | None:
-    try:
-        server = server_context(chain, key, ca_pems=bundle)
-        client = client_context(chain, key, ca_pems=bundle)
-        for context in (server, client):
-            context.verify_flags |= ssl.VerifyFlags(_NO_CHECK_TIME)
-        _shake_hands(server, client)
-    except ssl.SSLCertVerificationError as exc:
-        return f"the TLS handshake failed: {exc.verify_message}"
-    except (ssl.SSLError, ValueError) as exc:
-        return f"the TLS handshake failed: {getattr(exc, 'reason', None) or exc}"
-    return None
-
-
-class _Side:
-    """One end of a TLS connection in memory."""
-
-    def __init__(self, context: ssl.SSLContext, *, server: bool) -> None:
-        self.inbox = ssl.MemoryBIO()
-        self.outbox = ssl.MemoryBIO()
-        self.connection = context.wrap_bio(self.inbox, self.outbox, server_side=server)
-        self.done = False
-
-    def step(self) -> None:
-        """Continue the handshake with the received bytes; SSLError if the peer is not accepted."""
-        try:
-            if not self.done:
-                self.connection.do_handshake()
-                self.done = True
-                self.connection.write(_PING)
-        except ssl.SSLWantReadError:
-            return
-
-    def received(self) -> bool:
-        """Return whether the byte of the peer has arrived. Only this tells a TLS 1.3 client that the server accepted it."""
-        try:
-            return self.connection.read(1) == _PING
-        except ssl.SSLWantReadError:
-            return False
-
-
-def _shake_hands(server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> None:
-    """Complete a mutual handshake and exchange one byte in each direction; SSLError if a side refuses."""
-    client, server = _Side(client_context, server=False), _Side(server_context, server=True)
-    for _ in range(_MAX_ROUNDS):
-        client.step()
-        server.inbox.write(client.outbox.read())
-        server.step()
-        client.inbox.write(server.outbox.read())
-        if client.done and server.done and client.received() and server.received():
-            return
-    raise ssl.SSLError("the handshake did not finish")
 
 
 keep_names(__name__)

@@ -101,10 +101,16 @@ def unverified_context() -> ssl.SSLContext:
     return context
 
 
-def probing_context(cert_chain_pem: str, key_pem: Secret | None) -> ssl.SSLContext:
-    """Create a context that accepts any server, to look at it. It has no CAs, so OpenSSL adds none to the chain."""
-    context = client_context(cert_chain_pem, key_pem, ca_pems=(), minimum=TLS12)
-    context.verify_mode = ssl.CERT_NONE
+def probing_context(cert_chain_pem: str, key_pem: Secret | None, *, is_any_signature: bool = False) -> ssl.SSLContext:
+    """Create a context that accepts any server, to look at it. It has no CAs, so OpenSSL adds none to the chain.
+
+    With ``is_any_signature``, OpenSSL also presents a chain whose signatures it does not know, and so takes for weak.
+    """
+    context = unverified_context()
+    if is_any_signature:
+        context.set_ciphers(f"{_TLS12_CIPHERS}:@SECLEVEL=0")
+    if key_pem is not None:
+        _load_identity(context, cert_chain_pem, key_pem)
     return context
 
 

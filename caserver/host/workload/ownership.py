@@ -18,6 +18,7 @@ from caserver.client.foreign_files import FEDERATED, NO_ROOT
 from caserver.client.leaf import Leaf, TrustBundle, read_leaf
 from caserver.client.leaf_files import chain_in, has_only_roots, is_copy, is_for_csr, is_leaf_file, may_be_sent_key
 from caserver.common.files import read_regular
+from caserver.common.key_types import MLDSAPrivateKey
 from caserver.common.text.fields import Secret
 from caserver.pki.certificates import read_all
 from caserver.pki.keys import load_private_key
@@ -49,6 +50,8 @@ def keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, byt
     """Return key and certificates, and the roots, as Java reads them."""
     protection = BestAvailableEncryption(password)
     name, key = leaf.service.encode(), load_private_key(leaf.key, trusted=True)
+    if isinstance(key, MLDSAPrivateKey):
+        raise ValueError("a keystore cannot hold an ML-DSA key")  # noqa: TRY004 - the value of the leaf is wrong
     first, *rest = read_all(leaf.chain_pem)
     roots = [
         pkcs12.PKCS12Certificate(each, f"root {number}".encode()) for number, each in enumerate(read_all(bundle.pem), 1)

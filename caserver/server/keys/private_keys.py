@@ -6,17 +6,19 @@ invalid. The only way out for both is ``sealed``, and that needs the keyring.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import NoReturn, Self, cast
+from typing import Any, NoReturn, Self, cast
 
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, mldsa, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from caserver.common.environment import Entropy
 from caserver.common.key_types import PrivateKey
 from caserver.common.text import pem
 from caserver.common.text.fields import REDACTED, Secret
-from caserver.pki.keys import PublicKey, encode_pem, load_private_key, pkcs8_pem
+from caserver.errors import InvalidConfig
+from caserver.pki.keys import PublicKey, encode_pem, is_mldsa, load_private_key, pkcs8_pem
 from caserver.server.keys.keyring import Keyring
 from caserver.server.state.stored.sealed import Sealed
 
@@ -37,19 +39,44 @@ class _Signer(_Hidden):
     def __init__(self, key: PrivateKey) -> None:
         # The key's own methods, so that a signature costs no further call.
         self.sign, self.public_key = key.sign, key.public_key
-        self.key_size = key.key_size
 
 
 @ec.EllipticCurvePrivateKey.register
 class _ECSigner(_Signer):
     def __init__(self, key: ec.EllipticCurvePrivateKey) -> None:
         super().__init__(key)
-        self.curve = key.curve
+        self.curve, self.key_size = key.curve, key.key_size
 
 
 @rsa.RSAPrivateKey.register
 class _RSASigner(_Signer):
+    def __init__(self, key: rsa.RSAPrivateKey) -> None:
+        super().__init__(key)
+        self.key_size = key.key_size
+
+
+@mldsa.MLDSA44PrivateKey.register
+class _MLDSA44Signer(_Signer):
     pass
+
+
+@mldsa.MLDSA65PrivateKey.register
+class _MLDSA65Signer(_Signer):
+    pass
+
+
+@mldsa.MLDSA87PrivateKey.register
+class _MLDSA87Signer(_Signer):
+    pass
+
+
+_SIGNERS: Mapping[type, Callable[[Any], _Signer]] = {
+    ec.EllipticCurvePrivateKey: _ECSigner,
+    rsa.RSAPrivateKey: _RSASigner,
+    mldsa.MLDSA44PrivateKey: _MLDSA44Signer,
+    mldsa.MLDSA65PrivateKey: _MLDSA65Signer,
+    mldsa.MLDSA87PrivateKey: _MLDSA87Signer,
+}
 
 
 class SignOnlyKey(_Hidden):
@@ -57,7 +84,7 @@ class SignOnlyKey(_Hidden):
 
     def __init__(self, key: PrivateKey) -> None:
         self._key = key
-        signer = _ECSigner(key) if isinstance(key, ec.EllipticCurvePrivateKey) else _RSASigner(key)
+        signer = next(make(key) for kind, make in _SIGNERS.items() if isinstance(key, kind))
         self.signer = cast("PrivateKey", signer)
 
     @classmethod
@@ -106,7 +133,13 @@ class OperatorKey(_Hidden):
 
         Checking an RSA key takes up to 50 ms. ``trusted`` skips that for a key that was accepted before.
         """
-        return SignOnlyKey(load_private_key(self._text, trusted=trusted))
+        key = load_private_key(self._text, trusted=trusted)
+        if is_mldsa(key):
+            raise InvalidConfig(
+                "error parsing private key: caserver generates every ML-DSA root itself; leave out PrivateKey and "
+                "RootCert, and set PrivateKeyType=mldsa"
+            )
+        return SignOnlyKey(key)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, OperatorKey) and self._meaning == other._meaning

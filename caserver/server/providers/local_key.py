@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.common.environment import Workers
 from caserver.server.keys.private_keys import SignOnlyKey
@@ -22,7 +22,7 @@ class LocalKey:
         self.private = private  # to seal it
         self.key = key = private.signer
         self._workers = workers
-        self._is_fast = not isinstance(key, rsa.RSAPrivateKey) and key.key_size <= _FAST_BITS
+        self._is_fast = isinstance(key, ec.EllipticCurvePrivateKey) and key.key_size <= _FAST_BITS
 
     async def use(self, function: Callable[[], T]) -> T:
         """Run ``function`` here, or in a worker if the key is slow."""

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, release
-from caserver.common.key_types import CURVES, PrivateKey
+from caserver.common.key_types import CURVES, MLDSA_KEYS, PrivateKey
 from caserver.errors import CaserverError, NotLeader
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
@@ -211,6 +211,8 @@ class SeededEntropy:
         if kind == "rsa":
             self._rsa_drawn += 1
             return private_key("rsa-4096" if bits == 4096 else ("rsa-2048", "rsa-2048-b")[self._rsa_drawn % 2])
+        if kind == "mldsa":
+            return MLDSA_KEYS[bits].from_seed_bytes(self._random.randbytes(32))
         # 190 bits are below the order of every curve and above the first 2**64 multiples.
         return ec.derive_private_key(self._random.getrandbits(190) | 1 << 189, CURVES[bits])
 

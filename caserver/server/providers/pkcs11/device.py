@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from caserver.common.key_types import PrivateKey
 from caserver.errors import ProviderUnavailable
-from caserver.pki.keys import PublicKey
+from caserver.pki.keys import ClassicalPublicKey
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
 from caserver.server.providers.pkcs11.labels import trial_label
 from caserver.server.providers.ports import TrialKey
@@ -115,7 +115,7 @@ class DeviceKey:
 
     def __init__(self, run: Callable[[Sequence[Job]], Awaitable[list[Result]]], label: str, public_key: bytes) -> None:
         self._run, self._label, self._der = run, label, public_key
-        public = cast("PublicKey", load_der_public_key(public_key))
+        public = cast("ClassicalPublicKey", load_der_public_key(public_key))
         self._stand_in = _RSAKey(public) if isinstance(public, rsa.RSAPublicKey) else _ECKey(public)
         self.key = cast("PrivateKey", self._stand_in)
         self.warnings: tuple[str, ...] = ()  # about a key that was just made
@@ -134,12 +134,12 @@ class DeviceKey:
 class _StandIn:
     """As much of a private key as the builders of cryptography need."""
 
-    def __init__(self, public: PublicKey) -> None:
+    def __init__(self, public: ClassicalPublicKey) -> None:
         self._public = public
         self.key_size = public.key_size
         self._signature: Callable[[_Message], bytes] | None = None
 
-    def public_key(self) -> PublicKey:
+    def public_key(self) -> ClassicalPublicKey:
         return self._public
 
     def lend(self, signature: Callable[[_Message], bytes], function: Callable[[], T]) -> T:
