@@ -22,7 +22,7 @@ from caserver.common.text.fields import REDACTED, Secret
 from caserver.pki.certificates import der_fingerprint
 from caserver.server.acl.auth_methods import public_part
 from caserver.server.keys.sealed_values import SecretComparer
-from caserver.server.state.machine.claims import NO_GRANT, grants_of
+from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.federation_apply import partner_named
 from caserver.server.state.machine.members import MEMBERS, Audit
@@ -75,12 +75,14 @@ from caserver.server.state.stored.commands import (
     SetHost,
     SetIntermediate,
     SetJWTSettings,
+    SetKeyGrant,
     SetOwnIntermediate,
     SetPartnerServices,
     SetPendingKey,
     SetPolicy,
     SetServiceGrant,
     SetToken,
+    SetTrial,
 )
 from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host
@@ -115,7 +117,7 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((BeginChange, BeginReturn, ActivateRoot, AbortChange, EndCleanup), _Topic.CA),
     **dict.fromkeys((SetIntermediate, SetOwnIntermediate, SetPendingKey, SetCSR), _Topic.CA),
     **dict.fromkeys((PruneRoots, DistrustRoot, DropLinks, BeginRevocation, EndRevocation), _Topic.CA),
-    **dict.fromkeys((SetJWTSettings, AddJWTKeys, RenewService), _Topic.CA),
+    **dict.fromkeys((SetJWTSettings, AddJWTKeys, RenewService, SetTrial), _Topic.CA),
     **dict.fromkeys((ACLInitialize, RestoreCommit), _Topic.CLUSTER),
     **dict.fromkeys((RaiseLevel, SetACLMode), _Topic.MODES),
     **dict.fromkeys((ACLBootstrap, SetToken, DeleteToken), _Topic.TOKEN),
@@ -123,7 +125,7 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((SetAuthMethod, DeleteAuthMethod), _Topic.AUTH_METHOD),
     **dict.fromkeys((SetBindingRule, DeleteBindingRule), _Topic.BINDING_RULE),
     **dict.fromkeys((SetHost, DeleteHost), _Topic.HOST),
-    **dict.fromkeys((SetDenied, SetServiceGrant), _Topic.SERVICE),
+    **dict.fromkeys((SetDenied, SetServiceGrant, SetKeyGrant), _Topic.SERVICE),
     **dict.fromkeys((AddPartner, SetPartnerServices, RemovePartner, RefreshPartner), _Topic.PARTNER),
 }
 require_rows(
@@ -190,6 +192,8 @@ def _subject(command: Command) -> dict[str, Any]:
             return {"service": service, "denied": denied}
         case SetServiceGrant(service=service) | RenewService(service=service):
             return {"service": service}
+        case SetTrial(trial_id=trial_id, is_open=is_open):
+            return {"trial": trial_id, "open": is_open}
         case _:
             return _ca_subject(command)
 
@@ -244,7 +248,12 @@ def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState) -> Mapp
 
 def _service(state: CAState, service: str) -> Mapping[str, object]:
     grant = grants_of(state).services.get(service, NO_GRANT)
-    return {"denied": service in state.denied, "names": _names(grant.claims), "ttl": grant.ttl or None}
+    return {
+        "denied": service in state.denied,
+        "names": _names(grant.claims),
+        "ttl": grant.ttl or None,
+        "key_type": key_types_of(grants_of(state)).get(service),
+    }
 
 
 def _names(claims: tuple[Claim, ...]) -> tuple[str, ...] | None:

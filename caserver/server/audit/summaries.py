@@ -40,6 +40,8 @@ _WORDS: Mapping[type[c.Command], str] = {
     c.AddJWTKeys: "published a new key for JWT-SVIDs",
     c.SetDenied: "allowed service {it} again",
     c.SetServiceGrant: "changed the names or the leaf lifetime of service {it}",
+    c.SetKeyGrant: "changed the key type of service {it}",
+    c.SetTrial: "began or ended a trial of ML-DSA chains",
     c.RenewService: "ordered new leaves for service {it}",
     c.AddPartner: "added partner {it}",
     c.SetPartnerServices: "changed the services of partner {it}",

@@ -51,8 +51,11 @@ from caserver.server.authority.leaves.checks import Checker
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
 from caserver.server.authority.leaves.denials import Denials
 from caserver.server.authority.leaves.issuance import Issuance
+from caserver.server.authority.post_quantum.chains import TrialChains
+from caserver.server.authority.post_quantum.libraries import Libraries
+from caserver.server.authority.post_quantum.trials import Trials
 from caserver.server.authority.restoration import Restoration
-from caserver.server.authority.rotation.former_roots import FormerRoots, TakeCensus, complete_id
+from caserver.server.authority.rotation.former_roots import FormerRoots, complete_id
 from caserver.server.authority.rotation.intent import AnyChange, check_index
 from caserver.server.authority.rotation.preparation import Preparation
 from caserver.server.authority.rotation.revocation import Revocations, Step
@@ -100,7 +103,7 @@ from caserver.server.operations.cluster import (
     ReadAt,
     ReadIndex,
 )
-from caserver.server.operations.grants import ChangeGrant, RenewLeaves
+from caserver.server.operations.grants import ChangeGrant, ChangeKeyGrant, RenewLeaves
 from caserver.server.operations.jwts import SignJWT
 from caserver.server.operations.pods import SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
@@ -113,6 +116,7 @@ from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.acl import ANONYMOUS_ID
 from caserver.server.state.stored.model import CAState, Index, LeafBatch
 from caserver.server.state.views.denial import denial
+from caserver.server.state.views.holders import TakeCensus
 from caserver.server.state.views.pods import PodLeaves
 
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
@@ -153,6 +157,7 @@ class Authority:
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
         checker: Checker | None,
         reach: KeyReach,
+        libraries: Libraries,
         backups_of: AskBackups,
         download: Download,
     ) -> None:
@@ -195,6 +200,8 @@ class Authority:
             withheld=withheld,
         )
         self._initialization = Initialization(log, keys=self._keys, clock=clock, entropy=entropy)
+        chains = TrialChains(keys=self._keys, clock=clock, entropy=entropy, workers=workers)
+        trials = Trials(log, chains=chains, libraries=libraries, census=census, clock=clock, entropy=entropy)
         self._rotation = Rotation(
             log,
             tasks=self._tasks,
@@ -202,6 +209,7 @@ class Authority:
             preparation=Preparation(keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers),
             guard=self.clock_guard,
             reach=reach,
+            trials=trials,
             reissued=reissued,
             pod_leaves=pod_leaves,
             clock=clock,
@@ -243,7 +251,9 @@ class Authority:
         self._start_error = ""  # why the CA did not start; empty if it did
         self._retry_now = asyncio.Event()  # set when the configuration changed: do not wait for the backoff
         self._logged_writes: dict[str, None] = {}  # request IDs, oldest first
-        grants = ServiceGrants(reissued=reissued, pod_leaves=pod_leaves, clock=clock, guard=self.clock_guard)
+        grants = ServiceGrants(
+            trials=trials, reissued=reissued, pod_leaves=pod_leaves, clock=clock, guard=self.clock_guard
+        )
         partners = Partners(log, guard=self.clock_guard, download=download, clock=clock, entropy=entropy)
         connect: Handlers = {
             SignLeaves: self._sign,
@@ -254,11 +264,12 @@ class Authority:
             ReadForecast: self._read_forecast,
             AdmitRestore: self._restoration.admit,
             **self._refresh.handlers,
+            **trials.handlers,
         }
         connect_writes: WriteHandlers = {
             ChangeConfiguration: self._change,
             ChangeDenial: Denials(log, clock=clock).change,
-            **dict.fromkeys((ChangeGrant, RenewLeaves), grants.change),
+            **dict.fromkeys((ChangeGrant, ChangeKeyGrant, RenewLeaves), grants.change),
             MakeCSR: self._make_csr,
             InstallChain: self._change,
             RotateRoot: self._change,

@@ -13,6 +13,7 @@ from typing import Any
 from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
+from caserver.pki.post_quantum.library import TLSLibrary, own_library
 from caserver.server.acl.gate import Gate, TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal, Refusals, log_refusal
@@ -36,6 +37,7 @@ from caserver.server.authority.federation.endpoints import Download, over_networ
 from caserver.server.authority.grants.claims import Omissions
 from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.leaves.checks import Checker
+from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.server.authority.writes import Write
 from caserver.server.config.agent_config import AgentConfig
@@ -109,6 +111,7 @@ def assemble(
     leader_type: type[LeaderClient] = LeaderClient,
     snapshot_piece: int = PIECE,
     download: Download = over_network,
+    tls_library: Callable[[], TLSLibrary] = own_library,
 ) -> Server:
     """Build a server from the settings in force and the given parts.
 
@@ -188,6 +191,9 @@ def assemble(
         may_lead=lambda: authority.clock_guard.fault() is None and not (trail and trail.blocks),
         clock=clock,
     )
+    libraries = Libraries(
+        log, own=tls_library, ask=lambda server, request: leader.ask(server, Caller(source=config.node_name), request)
+    )
     authority: Authority = Authority(
         audited_log,
         providers=providers,
@@ -205,6 +211,7 @@ def assemble(
         withheld=receipts.note_withheld,
         checker=checker,
         reach=reach,
+        libraries=libraries,
         backups_of=lambda server: _backups_of(server, log, schedule, leader),
         download=download,
     )
@@ -227,6 +234,7 @@ def assemble(
             **receipts.handlers,
             **schedule.handlers,
             **reach.handlers,
+            **libraries.handlers,
         },
         write_handlers={
             **authority.write_handlers,

@@ -44,7 +44,7 @@ from caserver.server.state.log import Log, passed
 from caserver.server.state.machine.claims import NO_GRANTS, changed_services, grants_of
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.denial import denial
-from caserver.server.state.views.leaf_contents import OUTDATED, revision_for
+from caserver.server.state.views.leaf_contents import OUTDATED, has_revisions, revision_for
 from caserver.server.state.views.lifecycle import epoch, renew_at
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import LAST_MINUTES
@@ -560,7 +560,7 @@ class LeafCache:
 
 def _epoch_and_grants(state: CAState, _leadership: Leadership) -> tuple[int, int]:
     """Select the CA epoch and the last change of any grant, or of the roots that limit it."""
-    return state.ca_epoch, max(state.grants.index, state.roots_index) if state.grants else 0
+    return state.ca_epoch, max(grants_of(state).index, state.roots_index) if has_revisions(state) else 0
 
 
 def _denied(state: CAState, _leadership: Leadership) -> Map[str, int]:

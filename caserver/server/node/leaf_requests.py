@@ -20,6 +20,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import sec1_pem, service_key
+from caserver.pki.post_quantum.parameters import type_and_bits
 from caserver.pki.spiffe import ServiceID
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.leaves.batcher import Batcher
@@ -39,6 +40,7 @@ from caserver.server.operations.request import Failure
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.algorithms import leaf_key_type
 
 MESSAGES_MAX = 3  # under way; leaves that are wanted meanwhile share the next message
 # On the leader a message costs little. Small ones let it serve some leaves while its other core verifies the next.
@@ -52,7 +54,7 @@ class NewLeaf:
     """A new leaf and its key."""
 
     leaf: IssuedLeaf
-    key_pem: str = field(repr=False)  # SEC1; empty if the client made the key
+    key_pem: str = field(repr=False)  # as of ``service_key``; empty if the client made the key
 
 
 Done = Callable[[NewLeaf | BaseException], None]
@@ -170,7 +172,8 @@ class LeafRequests:
             if each.csr:
                 orders.append(ClientCSR(each.csr, token, address, each.terms))
             else:
-                key_pem, public_key = service_key(self._entropy.private_key("ec", 256))
+                key_type = type_and_bits(leaf_key_type(self._log.state, each.service))
+                key_pem, public_key = service_key(self._entropy.private_key(*key_type))
                 orders.append(ServiceKey(each.service, public_key, token, address))
             key_pems.append(key_pem)
         request = SignForClients(tuple(orders))

@@ -9,6 +9,7 @@ import msgspec
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
+from caserver.server.operations.post_quantum import Consent, TrialResult
 from caserver.server.operations.request import (
     CHANGE_TIMEOUT,
     PEER_TIMEOUT,
@@ -129,7 +130,7 @@ class RootChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     to_root_id: str  # empty: the root will be generated
     cross_signed: bool
     chain_certificates: int  # in a handshake, with the leaf
-    chain_bytes: int  # about, for a leaf with a P-256 key
+    chain_bytes: int  # about, for a leaf with a key of LeafKeyType
     leaves: int  # that are replaced
     reissue_seconds: int  # that this takes
     old_root_removed_at: int | None  # epoch seconds, at the earliest
@@ -149,6 +150,7 @@ class Plan(Answer, frozen=True):
     permissions: tuple[str, ...] = ()  # lines of the policy that the provider's token needs
     rotation: RootChange | None = None
     index: int = 0  # in the log, from which the change is in force
+    trial: TrialResult | msgspec.UnsetType = msgspec.UNSET  # of a change to ML-DSA; level 4
 
     @classmethod
     def refused(cls, error: CaserverError, modify_index: int = 0) -> Plan:
@@ -169,16 +171,22 @@ class PlannedRequest(Request[Plan], frozen=True, kw_only=True):
     dry_run: bool = False  # only plan
 
 
+class _WithBody(PlannedRequest, frozen=True):
+    """The members of level 1, as with ``_WithChain``."""
+
+    body: Secret  # may hold a private key
+    patch: bool = False
+
+
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
-class ChangeConfiguration(PlannedRequest, frozen=True):
+class ChangeConfiguration(_WithBody, frozen=True, kw_only=True):
     """Replace the CA configuration, or with ``patch`` only the settings in the body.
 
     The body travels as the client's JSON text, because only the leader can read it: an omitted or redacted member means
     the value in force when the change begins.
     """
 
-    body: Secret  # may hold a private key
-    patch: bool = False
+    consent: Consent | msgspec.UnsetType = msgspec.UNSET  # level 4
 
 
 class _WithChain(PlannedRequest, frozen=True):
@@ -222,8 +230,10 @@ class RenewIntermediate(PlannedRequest, frozen=True):
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)
-class UndoRotation(PlannedRequest, frozen=True):
+class UndoRotation(PlannedRequest, frozen=True, kw_only=True):
     """Activate the former root again."""
+
+    consent: Consent | msgspec.UnsetType = msgspec.UNSET  # level 4
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from caserver.server.acl.permissions import OPERATOR_WRITE
-from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Writes, operation
+from caserver.server.operations.post_quantum import Consent
+from caserver.server.operations.request import ACL_TIMEOUT, CHANGE_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.stored.model import ServiceGrant
 
 
@@ -29,16 +30,29 @@ class GrantChanged(Answer, frozen=True):
     grant: ServiceGrant
     effects: tuple[str, ...]
     warnings: tuple[str, ...]
+    key_type: str | UnsetType = UNSET  # its own LeafKeyType; level 4
 
 
-@operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
-class ChangeGrant(Request[GrantChanged], frozen=True):
-    """Change the names or the lifetime of the leaves of a service."""
+class GrantRequest(Request[GrantChanged], frozen=True):
+    """Base of the changes of a grant."""
 
     service: str
     names: Names
     ttl: int | None  # seconds; 0: LeafCertTTL; None: it stays
     dry_run: bool = False  # only plan
+
+
+@operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
+class ChangeGrant(GrantRequest, frozen=True):
+    """Change the names or the lifetime of the leaves of a service."""
+
+
+@operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=4)
+class ChangeKeyGrant(GrantRequest, frozen=True, kw_only=True):
+    """Change the key type of the leaves of a service, too. That may need a trial."""
+
+    key_type: str  # as LeafKeyType; empty: that of all services
+    consent: Consent
 
 
 @operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)

@@ -10,14 +10,26 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from caserver.server.acl.permissions import Caller
-from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, pods, receipts
+from caserver.server.operations import (
+    acl,
+    ca,
+    cluster,
+    federation,
+    grants,
+    health,
+    jwts,
+    login,
+    pods,
+    post_quantum,
+    receipts,
+)
 from caserver.server.operations.request import Answer, Operation, Request
 from caserver.server.state.log import Log
 from caserver.server.state.views.levels import highest_level, require_known, require_level
 
 OPERATIONS: Mapping[type[Request[Any]], Operation[Any]] = {
     each: each.operation
-    for module in (acl, ca, cluster, federation, grants, health, jwts, login, pods, receipts)
+    for module in (acl, ca, cluster, federation, grants, health, jwts, login, pods, post_quantum, receipts)
     for each in vars(module).values()
     if hasattr(each, "operation")
 }

@@ -43,9 +43,11 @@ from caserver.server.state.stored.commands import (
     SetCSR,
     SetDenied,
     SetIntermediate,
+    SetKeyGrant,
     SetOwnIntermediate,
     SetPendingKey,
     SetServiceGrant,
+    SetTrial,
 )
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.server.state.stored.login import Claim
@@ -278,6 +280,16 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(DistrustRoot, request_ids, instants, root_ids),
     st.builds(SetDenied, request_ids, instants, texts, st.booleans()),
     st.builds(SetServiceGrant, request_ids, instants, texts, st.just(ServiceGrant()) | grants, grants),
+    st.builds(
+        SetKeyGrant,
+        request_ids,
+        instants,
+        texts,
+        st.just(ServiceGrant()),
+        grants,
+        st.sampled_from(("", "ec", "mldsa-65")),
+    ),
+    st.builds(SetTrial, instants, st.sampled_from(("a" * 16, "b" * 16)), st.booleans()),
     st.builds(RenewService, request_ids, instants, texts),
     st.builds(RaiseLevel, instants, st.integers(FIRST_LEVEL, HIGHEST_LEVEL)),
     st.builds(ExpireLeaves, instants),

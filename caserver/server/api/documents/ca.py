@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import Annotated, Any, Self, TypeVar
 
 import msgspec
@@ -24,6 +24,7 @@ from caserver.pki.certificates import serial_text
 from caserver.server.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.server.config.former_keys import SOURCES, without_sources
 from caserver.server.operations import ca
+from caserver.server.operations import ca as operations
 from caserver.server.operations.ca import Effect, IssuedLeaf
 from caserver.server.providers.registry import config_formats
 from caserver.server.providers.vault import config_keys as vault_keys
@@ -411,6 +412,24 @@ class RootChange(Document, frozen=True):
     old_root_removed_at: Annotated[datetime | None, Meta(description="At the earliest.")]
 
 
+class TrialFinding(Document, frozen=True):
+    """Service that refuses ML-DSA chains, or that nobody could check."""
+
+    service: str
+    holders: Annotated[tuple[str, ...], Meta(description="The first ones with this reason.")]
+    reason: str
+
+
+class TrialResult(Document, frozen=True):
+    """Result of the trial before a change to ML-DSA."""
+
+    root: Annotated[str, Meta(description="The parameter set of the root.")]
+    leaves: Annotated[tuple[str, ...], Meta(description="Those of the keys of leaves, if they change.")]
+    accepting: tuple[str, ...]
+    refusing: tuple[TrialFinding, ...]
+    unchecked: tuple[TrialFinding, ...]
+
+
 class Plan(Document, frozen=True):
     """Plan of a change, or its result."""
 
@@ -424,6 +443,13 @@ class Plan(Document, frozen=True):
     modify_index: Annotated[Count, Meta(description="Index of the configuration, for a conditional change.")]
     permissions: Annotated[tuple[str, ...], Meta(description="Lines of the policy that the token of Vault needs.")]
     rotation: RootChange | None
+    trial: TrialResult | msgspec.UnsetType = msgspec.UNSET
+
+    @classmethod
+    def of(cls, plan: operations.Plan) -> Plan:
+        """Build the document."""
+        members = {name: value for name, value in msgspec.structs.asdict(plan).items() if value is not msgspec.UNSET}
+        return cls.from_attributes(SimpleNamespace(**members))
 
 
 class SignRequest(Document, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from caserver.pki.granted_names import by_kind
 from caserver.server.api.documents.acl import duration_seconds
@@ -45,6 +45,7 @@ class GrantChange(WithNames, frozen=True):
     """Changes the grant of a service; absent members stay."""
 
     ttl: Annotated[Duration, Meta(description="Of leaves: 10m to LeafCertTTL, or 0 for LeafCertTTL.")] | None = None
+    key_type: Annotated[str, Meta(description="A value of LeafKeyType, or empty for that setting.")] | None = None
 
 
 class ServiceGrant(Document, frozen=True):
@@ -54,12 +55,13 @@ class ServiceGrant(Document, frozen=True):
     dns_names: Annotated[tuple[str, ...], Meta(description="In addition to those of LeafDNSNames.")]
     ip_addresses: tuple[str, ...]
     ttl: Annotated[str, Meta(description="Empty for LeafCertTTL, which is also the upper limit.")]
+    key_type: Annotated[str, Meta(description="Absent for LeafKeyType.")] | UnsetType = UNSET
 
     @classmethod
-    def of(cls, service: str, grant: model.ServiceGrant) -> ServiceGrant:
+    def of(cls, service: str, grant: model.ServiceGrant, key_type: str | UnsetType = UNSET) -> ServiceGrant:
         """Build the document."""
         names, addresses = by_kind(each.name for each in grant.claims)
-        return cls(service, names, addresses, short_duration(grant.ttl) if grant.ttl else "")
+        return cls(service, names, addresses, short_duration(grant.ttl) if grant.ttl else "", key_type)
 
 
 class ServiceGrants(Document, frozen=True):
@@ -93,9 +95,19 @@ class GrantedLeaf(Document, frozen=True):
     common_name: str
     ttl: Duration
     revision: Annotated[str, Meta(description="Take a new key and leaf when it changes.")]
+    key_type: Annotated[str, Meta(description="The ML-DSA key to generate; absent for P-256.")] | UnsetType = UNSET
 
     @classmethod
     def of(cls, grant: LeafGrant) -> GrantedLeaf:
         """Build the document."""
         addresses, ttl = tuple(str(ip_address(each)) for each in grant.ip_addresses), short_duration(grant.ttl)
-        return cls(grant.service, grant.uri, grant.dns_names, addresses, grant.common_name, ttl, grant.revision)
+        return cls(
+            grant.service,
+            grant.uri,
+            grant.dns_names,
+            addresses,
+            grant.common_name,
+            ttl,
+            grant.revision,
+            grant.key_type or UNSET,
+        )

@@ -23,10 +23,11 @@ from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, Invali
 from caserver.pki import bundle_list, effect_report
 from caserver.pki.certificates import load_certificate
 from caserver.pki.java_paths import csr_warnings
+from caserver.pki.post_quantum import trial
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.gate import UNKNOWN_TOKEN
 from caserver.server.acl.permissions import Caller
-from caserver.server.api import status
+from caserver.server.api import consent, status
 from caserver.server.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.ca import (
@@ -79,7 +80,7 @@ from caserver.server.state.machine.removals import ROOTS_LEVEL, named_roots
 from caserver.server.state.stored.commands import SetCSR
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, HOLDERS_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.leaf_contents import grants_version
+from caserver.server.state.views.leaf_contents import grants_version, has_revisions
 from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.lifecycle import renew_at, roots_index
 from caserver.server.state.views.links import early_end
@@ -130,6 +131,7 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
       ``/v1/connect/ca/bundles``.
     * ``X-Caserver-Reports`` is present while the servers take reports. Report again if it differs from the answer to
       your last report.
+    * ``X-Caserver-Trial`` is the ID of an open trial of ML-DSA chains. Read ``/v1/connect/ca/trial``, and report a verdict.
     * ``X-Caserver-Level``: the cluster level. ``X-Caserver-Restored``: the index of the latest restore, or 0.
     * ``X-Caserver-Origin`` identifies the CA through rotations and restores. It is ``dev`` with ``-dev``.
     * ``X-Caserver-Https-Ca``: the SHA-256 of each CA in ``/v1/status/https-ca``, if the server has HTTPS.
@@ -233,9 +235,10 @@ def _signing_facts(node: NodeView, state: CAState) -> dict[str, str]:
         "X-Caserver-Reissue-Window": str(math.ceil(node.receipts.window(state))),
         "X-Caserver-Leaf-Domains": ",".join(domains),
         **({"X-Caserver-Leaf-Subject": subject} if subject else {}),
-        **({"X-Caserver-Grants": grants_version(state)} if state.grants and state.roots else {}),
+        **({"X-Caserver-Grants": grants_version(state)} if has_revisions(state) and state.roots else {}),
         **({bundle_list.HEADER: version} if (version := bundles_version(state)) else {}),
         **report_header(node, state),
+        **({trial.HEADER: state.trial} if state.trial else {}),
         "X-Caserver-Level": str(state.level),
         "X-Caserver-Origin": "dev" if node.settings().dev else node.gate.origin(state),
         **({"X-Caserver-Https-Ca": ",".join(node.https_ca.fingerprints)} if node.settings().tls else {}),
@@ -337,7 +340,7 @@ async def renew_intermediate(node: NodeView, call: Call) -> Reply:
 
 async def undo_rotation(node: NodeView, call: Call) -> Reply:
     """Undo the last rotation, so that the previous root is active again."""
-    return await _planned(node, call, UndoRotation(**_options(call)))
+    return await _planned(node, call, UndoRotation(**_options(call, *consent.PARAMETERS)))
 
 
 async def distrust_root(node: NodeView, call: Call) -> Reply:
@@ -384,8 +387,10 @@ def _common_options(call: Call) -> dict[str, Any]:
 async def _planned(node: NodeView, call: Call, request: PlannedRequest | ShortenChains | WithdrawRoot) -> Reply:
     """Execute a planned change and answer with its plan."""
     check_ca(node, call)
+    if isinstance(request, ChangeConfiguration | UndoRotation):  # no other change can bring ML-DSA
+        request = replace(request, consent=consent.consent_of(node, call))
     caller = call.writer(node, request)
-    return json_reply(node, call, Plan.from_attributes(await node.leader.execute(caller, request)))
+    return json_reply(node, call, Plan.of(await node.leader.execute(caller, request)))
 
 
 def _cas(call: Call) -> int | None:

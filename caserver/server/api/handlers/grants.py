@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from msgspec import UNSET
+from msgspec.structs import asdict
+
 from caserver.errors import InvalidRequest, Unavailable
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
+from caserver.server.api import consent
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import UNMARSHAL, decode
 from caserver.server.api.documents.grants import (
@@ -21,35 +25,53 @@ from caserver.server.api.documents.grants import (
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.grants.claims import omitted_names
-from caserver.server.operations.grants import ChangeGrant, Names, RenewLeaves
-from caserver.server.state.machine.claims import grants_of
+from caserver.server.operations.grants import ChangeGrant, ChangeKeyGrant, GrantRequest, Names, RenewLeaves
+from caserver.server.operations.post_quantum import Consent
+from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
+from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.views.leaf_contents import grant_for
+from caserver.server.state.views.levels import require_level
 
 
 async def list_services(node: NodeView, call: Call) -> Reply:
-    """List the services that have their own DNS names, IP addresses or leaf lifetime."""
+    """List the services that have their own DNS names, IP addresses, leaf lifetime or key type."""
     check_ca(node, call)
     state = await fresh_state(node, call)
-    services = tuple(ServiceGrant.of(*each) for each in sorted(grants_of(state).services.items()))
+    granted, key_types = grants_of(state).services, key_types_of(grants_of(state))
+    services = tuple(
+        ServiceGrant.of(name, granted.get(name, NO_GRANT), key_types.get(name, UNSET))
+        for name in sorted({*granted, *key_types})
+    )
     return json_reply(node, call, ServiceGrants(services, tuple(omitted_names(state))))
 
 
 async def put_service(node: NodeView, call: Call) -> Reply:
-    """Give DNS names, IP addresses or a shorter lifetime to the leaves of a service.
+    """Give DNS names, IP addresses, a shorter lifetime or a key type to the leaves of a service.
 
     A member that the body omits keeps its value.
     """
-    call.options.only("plan")
+    call.options.only("plan", *consent.PARAMETERS)
     given = decode(call.text, GrantChange, UNMARSHAL)
     ttl = None if given.ttl is None else read_ttl(given.ttl)
-    return await _changed(node, call, ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan")))
+    request: GrantRequest = ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan"))
+    if given.key_type is not None:
+        require_level(node.log.state, node.log.leadership, MLDSA_LEVEL, "KeyType")
+        request = _with_key_type(node, call, request, given.key_type)
+    return await _changed(node, call, request)
 
 
 async def delete_service(node: NodeView, call: Call) -> Reply:
-    """Remove the DNS names, IP addresses and lifetime that a service was given. It still gets leaves."""
-    call.options.only("plan")
-    return await _changed(node, call, ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan")))
+    """Remove the DNS names, IP addresses, lifetime and key type that a service was given. It still gets leaves."""
+    call.options.only("plan", *consent.PARAMETERS)
+    request: GrantRequest = ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan"))
+    if node.log.state.level >= MLDSA_LEVEL:
+        request = _with_key_type(node, call, request, "")
+    return await _changed(node, call, request)
+
+
+def _with_key_type(node: NodeView, call: Call, request: GrantRequest, key_type: str) -> ChangeKeyGrant:
+    return ChangeKeyGrant(**asdict(request), key_type=key_type, consent=consent.consent_of(node, call) or Consent())
 
 
 async def renew(node: NodeView, call: Call) -> Reply:
@@ -58,14 +80,14 @@ async def renew(node: NodeView, call: Call) -> Reply:
     return await _changed(node, call, RenewLeaves(call.options.flags.get("service", ""), call.options.flag("plan")))
 
 
-async def _changed(node: NodeView, call: Call, request: ChangeGrant | RenewLeaves) -> Reply:
+async def _changed(node: NodeView, call: Call, request: GrantRequest | RenewLeaves) -> Reply:
     check_ca(node, call)
     if not request.service:
         raise InvalidRequest("Must specify the service")
     check_service_name(request.service)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.index)
-    grant = ServiceGrant.of(request.service, answer.grant)
+    grant = ServiceGrant.of(request.service, answer.grant, answer.key_type)
     return json_reply(node, call, GrantResult(grant, answer.effects, answer.warnings))
 
 

@@ -9,6 +9,7 @@ import msgspec
 
 from caserver.errors import Conflict, InvalidRequest
 from caserver.pki.effect_report import Obstacle, Report, tag_of_id
+from caserver.pki.post_quantum.trial import Verdict
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView, Reply
@@ -21,6 +22,7 @@ from caserver.server.state.views.reasons import Reason
 from caserver.server.state.views.reported import Reported
 
 _KNOWN = {each.value: each.value for each in Obstacle} | {"": ""}
+_VERDICTS = {each.value: each.value for each in Verdict}
 _UNKNOWN_MAX = 3  # roots
 _DECODER = msgspec.json.Decoder(Report)
 
@@ -63,6 +65,8 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             is_transient=report.is_transient,
             unchecked=each.unchecked,
             run=report.run or "",
+            trial=each.trial or "",
+            verdict=_VERDICTS.get(each.verdict, ""),
         )
         for each, is_allowed in zip(report.services, allowed, strict=True)
         if is_allowed

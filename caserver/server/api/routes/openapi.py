@@ -14,6 +14,7 @@ from caserver.common.environment import release
 from caserver.pki.bundle_list import BundleList
 from caserver.pki.ca_list import CAList
 from caserver.pki.effect_report import Report
+from caserver.pki.post_quantum.trial import TrialAnswer
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.ca import REF, Document
@@ -74,7 +75,9 @@ def document(routes: Iterable[Route]) -> Schema:
     for route in routes:
         paths.setdefault(route.template, {})[route.method.lower()] = _operation(route)
     shapes = [each for base in Document.__subclasses__() for each in (base, *base.__subclasses__())]
-    _, schemas = msgspec.json.schema_components([*shapes, CAList, BundleList, Report, SignedOffer], ref_template=REF)
+    _, schemas = msgspec.json.schema_components(
+        [*shapes, CAList, BundleList, Report, SignedOffer, TrialAnswer], ref_template=REF
+    )
     return {
         "openapi": "3.1.0",
         "info": {

@@ -13,7 +13,9 @@ from msgspec.structs import replace
 
 from caserver.pki import effect_report
 from caserver.pki.ca_list import CAList
+from caserver.pki.post_quantum import trial
 from caserver.server.acl.permissions import AGENT_READ, AGENT_WRITE, MANAGEMENT, NODE_READ, OPERATOR_READ, SERVICE_WRITE
+from caserver.server.api import consent
 from caserver.server.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest, Reloaded
 from caserver.server.api.documents.ca import (
     CSR,
@@ -60,6 +62,7 @@ from caserver.server.api.handlers import (
     nodes,
     operator,
     pods,
+    post_quantum,
     reports,
     revocation,
     snapshot,
@@ -77,6 +80,7 @@ from caserver.server.node.archive import ARCHIVE_MAX
 from caserver.server.operations import ca, cluster
 from caserver.server.operations.grants import ChangeGrant, RenewLeaves
 from caserver.server.operations.pods import SignForPods
+from caserver.server.operations.post_quantum import MakeTrial, ReadTrial
 from caserver.server.operations.request import Request
 from caserver.server.state.views.reported import RevocationStep
 
@@ -104,6 +108,12 @@ _PATCH = Parameter("patch", "Only the named settings would change.", _Flag)
 _WITHOUT_CROSS_SIGNING = Parameter(
     "without-cross-signing", "Proxies reject new leaves until they know the new root.", _Flag
 )
+_CONSENT = (
+    Parameter(
+        consent.REFUSAL, "Services that may refuse the trial of ML-DSA, with commas between percent-encoded names."
+    ),
+    Parameter(consent.UNCHECKED, "Changes to ML-DSA although nobody could check some services.", _Flag),
+)
 
 
 def _report(path: str, handler: Handler, answer: object, *parameters: Parameter) -> Route:
@@ -122,11 +132,13 @@ def _change(name: str, handler: Handler, request: type[Request[ca.Plan]], *param
 
 
 def _configure(method: str, name: str, handler: Handler, body: object, option: Parameter) -> Route:
-    return replace(_change(name, handler, ca.ChangeConfiguration, *_CHANGE, option), method=method, takes=body)
+    return replace(
+        _change(name, handler, ca.ChangeConfiguration, *_CHANGE, option, *_CONSENT), method=method, takes=body
+    )
 
 
 def _grant(method: str, handler: Handler, body: object = None) -> Route:
-    route = _action("/v1/connect/ca/service/", handler, ChangeGrant, GrantResult, _PLAN)
+    route = _action("/v1/connect/ca/service/", handler, ChangeGrant, GrantResult, _PLAN, *_CONSENT)
     return replace(route, method=method, takes=body, variable="service")
 
 
@@ -190,7 +202,7 @@ ROUTES: tuple[Route, ...] = (
         media_takes=connect_ca.PEM_TYPE,
     ),
     _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, _PLAN),
-    _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, _PLAN),
+    _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, _PLAN, *_CONSENT),
     _change("distrust", connect_ca.distrust_root, ca.DistrustRoot, *_CHANGE, _PLAN, _ROOT),
     _change("withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, _PLAN, _ROOT, _SHORTEN),
     _action(
@@ -227,6 +239,15 @@ ROUTES: tuple[Route, ...] = (
         _action(effect_report.PATH, reports.put_report, ca.SignLeaves, None, _HOLDER),
         takes=effect_report.Report,
         body_max=LARGE_BODY_MAX,
+    ),
+    Route("GET", trial.PATH, post_quantum.get_trial, needs(ReadTrial), answer=trial.TrialAnswer, protected=True),
+    _action(
+        trial.PATH,
+        post_quantum.make_trial,
+        MakeTrial,
+        trial.TrialAnswer,
+        Parameter("root", "The key type of the root: mldsa-44, mldsa-65 or mldsa-87."),
+        Parameter("leaf", "The same for the leaf; without it, the leaf has a P-256 key."),
     ),
     _action("/v1/connect/ca/release", connect_ca.release_leaves, ca.SignLeaves, None, _HOLDER),
     Route(

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from math import ceil
 
+from msgspec import UNSET
+
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.quoting import first_few, last_argument
 from caserver.common.text.times import format_time
@@ -13,11 +15,14 @@ from caserver.errors import Conflict, InvalidRequest
 from caserver.pki.spiffe import check_service_name
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.grants.claims import service_claims, sharing_warnings
+from caserver.server.authority.post_quantum import findings
+from caserver.server.authority.post_quantum.rules import algorithms_with
+from caserver.server.authority.post_quantum.trials import Trials, Tried
 from caserver.server.authority.writes import Attempt, DecideAgain, Write
-from caserver.server.operations.grants import ChangeGrant, GrantChanged, RenewLeaves
-from caserver.server.state.machine.claims import NO_GRANT, grants_of
+from caserver.server.operations.grants import ChangeKeyGrant, GrantChanged, GrantRequest, RenewLeaves
+from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
 from caserver.server.state.settings.comparison import short_duration
-from caserver.server.state.stored.commands import RenewService, SetServiceGrant
+from caserver.server.state.stored.commands import RenewService, SetKeyGrant, SetServiceGrant
 from caserver.server.state.stored.model import CAState, RequestRecord, ServiceGrant
 from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import LastExpiries
@@ -31,15 +36,22 @@ _NOTICE = 25  # seconds until an agent reads the roots again, which announce the
 _RECOUNT = 50  # the leaves are counted again when their number has changed by this part
 _LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS = 45, 10  # percent of its life that a leaf has left at its renewal, at least
 
-_Request = ChangeGrant | RenewLeaves
+_Request = GrantRequest | RenewLeaves
 
 
 class ServiceGrants:
     """Sets names and lifetimes for services, and has their keys replaced."""
 
     def __init__(
-        self, *, reissued: Callable[[CAState], int], pod_leaves: PodLeaves, clock: Clock, guard: ClockGuard
+        self,
+        *,
+        trials: Trials,
+        reissued: Callable[[CAState], int],
+        pod_leaves: PodLeaves,
+        clock: Clock,
+        guard: ClockGuard,
     ) -> None:
+        self._trials = trials
         self._reissued = reissued
         self._pod_leaves = pod_leaves
         self._clock = clock
@@ -50,28 +62,50 @@ class ServiceGrants:
     async def change(self, write: Write, request: _Request) -> GrantChanged:
         """Plan or make a change; a retry has no second effect."""
         check_service_name(request.service)
-        return await write.once(partial(self._decide, request), repeated=partial(_repeated, request.service))
+        repeated = partial(_repeated, request.service)
+        return await self._trials.around(
+            write, lambda tried: write.once(partial(self._decide, request, tried), repeated=repeated)
+        )
 
-    async def _decide(self, request: _Request, attempt: Attempt) -> GrantChanged:
+    async def _decide(self, request: _Request, tried: Tried | None, attempt: Attempt) -> GrantChanged:
         state, request_id, now = attempt.state, attempt.caller.request_id, epoch_seconds(self._clock)
         grant = former = grants_of(state).services.get(request.service, NO_GRANT)
+        key_type = former_type = _key_type(state, request.service)
+        trial_lines, trial_warnings = list[str](), list[str]()
         ends = self._expiries.of(state, request.service, now)
         if ends is None:
             _refuse_pattern(state, request.service)
         command: RenewService | SetServiceGrant = RenewService(request_id, now, request.service)
-        if isinstance(request, ChangeGrant):
+        if isinstance(request, GrantRequest):
             if request.names.is_given:
                 self._guard.require()  # the clock decides whether a former owner still has a name
             grant = _wanted(state, request, former, now)
             command = SetServiceGrant(request_id, now, request.service, former, grant)
-            if grant == former:
-                return GrantChanged(state.index, grant, ("Nothing changes.",), ())
-        effects = tuple(self._effects(state, request.service, former, grant))
-        warnings = tuple(_warnings(state, request, former, grant, ends, now))
+            if isinstance(request, ChangeKeyGrant) and request.key_type != former_type:
+                trial_lines, trial_warnings = await self._after_trial(state, request, tried)
+                key_type = request.key_type
+                command = SetKeyGrant(request_id, now, request.service, former, grant, key_type)
+            elif grant == former:
+                return GrantChanged(state.index, grant, ("Nothing changes.",), (), key_type or UNSET)
+        effects = (*trial_lines, *self._effects(state, request.service, former, grant))
+        warnings = (*trial_warnings, *_warnings(state, request, former, grant, ends, now))
         result = Applied(state.index) if request.dry_run else await attempt.submit(command)
         if not isinstance(result, Applied):
             raise DecideAgain("other requests changed the same grant several times; try again")
-        return GrantChanged(result.index, grant, effects, warnings)
+        return GrantChanged(result.index, grant, effects, warnings, key_type or UNSET)
+
+    async def _after_trial(
+        self, state: CAState, request: ChangeKeyGrant, tried: Tried | None
+    ) -> tuple[list[str], list[str]]:
+        """Return the lines and the warnings about the trial of a key type; InvalidRequest if it stops the change."""
+        after = algorithms_with(state, request.service, request.key_type)
+        if len(after.own) > SERVICES_MAX:
+            raise Conflict(f"{SERVICES_MAX} services have their own key type, which is the limit; use LeafKeyType")
+        if (result := await self._trials.result_for(state, after, tried)) is None:
+            return [], []
+        if faults := findings.faults(result, request.consent):
+            raise InvalidRequest("\n".join(faults))
+        return findings.lines(result), [*findings.warnings(result, request.consent)]
 
     def _window(self, state: CAState) -> float:
         """Return the seconds over which leaves are replaced. To count them reads every receipt, so a series of grants shares it."""
@@ -93,19 +127,24 @@ class ServiceGrants:
 
 def _repeated(service: str, state: CAState, _record: RequestRecord) -> GrantChanged:
     grant = grants_of(state).services.get(service, NO_GRANT)
-    return GrantChanged(state.index, grant, ("An earlier attempt of this request made the change.",), ())
+    effects = ("An earlier attempt of this request made the change.",)
+    return GrantChanged(state.index, grant, effects, (), _key_type(state, service) or UNSET)
+
+
+def _key_type(state: CAState, service: str) -> str:
+    return key_types_of(grants_of(state)).get(service, "")
 
 
 def _refuse_pattern(state: CAState, service: str) -> None:
     """Refuse a name with a star that has no leaf, unless it has a grant."""
-    if "*" in service and service not in grants_of(state).services:
+    if "*" in service and service not in grants_of(state).services and not _key_type(state, service):
         raise InvalidRequest(
             "name one service, no pattern. For all services, `caserver connect ca update` sets names and lifetime, "
             "and `caserver connect ca rotate` replaces the keys"
         )
 
 
-def _wanted(state: CAState, request: ChangeGrant, former: ServiceGrant, now: int) -> ServiceGrant:
+def _wanted(state: CAState, request: GrantRequest, former: ServiceGrant, now: int) -> ServiceGrant:
     check_ttl(request.ttl or 0)
     if request.ttl and request.ttl > (longest := settings_of(state).leaf_ttl):
         raise InvalidRequest(

@@ -53,7 +53,15 @@ from caserver.server.state.stored.commands import IssueHeldLeaves, IssueLeaves
 from caserver.server.state.stored.model import HOUR, CAState, Effective, LeafBatch
 from caserver.server.state.stored.results import Reason, Refused
 from caserver.server.state.views.denial import denial
-from caserver.server.state.views.leaf_contents import OUTDATED, LeafGrant, grant_for, revision_for, settings_of
+from caserver.server.state.views.leaf_contents import (
+    OUTDATED,
+    LeafGrant,
+    for_own_key,
+    grant_for,
+    revision_for,
+    settings_of,
+    type_refusal,
+)
 
 PIPELINE = 3  # batches in progress
 # A commit costs as much processor time as four leaves. So under load a batch waits for more of them, but only briefly.
@@ -224,7 +232,9 @@ class Issuance:
         ]
         keys = await self._checks.keys([request for _, _, request in found])
         for (at, each, _), key in zip(found, keys, strict=True):
-            proven = key if isinstance(key, Exception) else key_refusal(self._log.state, key) or key
+            proven = key
+            if not isinstance(key, Exception):
+                proven = key_refusal(self._log.state, key) or type_refusal(each.grant, key) or key
             if isinstance(proven, Exception):
                 self._limiter.release(each.caller)
                 checked[at] = _refusal(proven)
@@ -255,7 +265,7 @@ class Issuance:
             self._limiter.admit(caller, effective)
         except CaserverError as exc:
             return _refusal(exc)
-        return _Wanted(grant, key.public_key, None, caller)
+        return _Wanted(for_own_key(grant, key.public_key), key.public_key, None, caller)
 
     def _release(self, checked: Iterable[_Wanted | CaserverError]) -> None:
         for each in checked:

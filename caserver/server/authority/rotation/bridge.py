@@ -16,6 +16,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import intermediates_for, same_authority
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.authority.rotation.path_limits import path_refusal, serial_refusal
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, CAState, RootID
@@ -118,6 +119,12 @@ def _first_choice(state: CAState, active: CARoot, new: Lineage, wanted: CAConfig
         return same_root(active, new, wanted, now)
     old = lineage(active)
     given = _given_links(old, new, now)
+    if active.key_type == MLDSA and (former := state.root(new.root_id)) and former.key_type != MLDSA:
+        warning = (
+            f"the ML-DSA root does not cross-sign the root {former.id}, because programs without ML-DSA could not load that "
+            "chain; the trust bundle has both roots, but programs with only a copy of the ML-DSA root reject new leaves"
+        )
+        return Without(warnings=(warning,))
     if wanted.force_without_cross_signing:
         warning = "without cross-signing, proxies reject new leaves until they have fetched the new root"
         return plain_return(state, new, given or ()) or Without(links=given or (), warnings=(warning,))

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Protocol
 
 import structlog
 from msgspec.structs import replace
@@ -20,6 +19,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.pki.certificates import describe, load_certificate, public_key_der
 from caserver.pki.chain import named
+from caserver.pki.post_quantum.parameters import CLASSICAL, MLDSA, type_and_bits
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
@@ -40,7 +40,7 @@ from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBatch, RequestRecord
 from caserver.server.state.stored.results import Applied, Refused
 from caserver.server.state.views.evidence import Timing, weigh
-from caserver.server.state.views.holders import AFTER_RESTORE, Census
+from caserver.server.state.views.holders import AFTER_RESTORE, Census, TakeCensus
 from caserver.server.state.views.key_fates import destroys, key_warnings
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import offered
@@ -64,14 +64,6 @@ _CHAINED = "Pods have chains that end at this root, so verifiers of whole chains
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
 
 _log = structlog.get_logger("caserver.authority.former_roots")
-
-
-class TakeCensus(Protocol):
-    """Counts the holders, as ``node.receipts`` does."""
-
-    async def __call__(self, state: CAState, *, always: bool = False) -> Census:
-        """Return the census; without a former root, it is empty unless ``always`` is given."""
-        ...
 
 
 def way_back(state: CAState, now: int) -> CARoot | None:
@@ -111,12 +103,14 @@ def configuration_with(root: CARoot, stored: CAConfiguration, keys: CAKeys) -> C
         key = opened.as_operator_key()
     wanted = with_root(stored, keys, key, "".join((*lineage(root).given, root.pem)) if root.own else None)
     effective = wanted.effective
-    if root.own or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
+    is_dormant = root.own and effective.private_key_type != MLDSA  # the setting is for the next generated root
+    if is_dormant or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
         return wanted
-    key_type = {"PrivateKeyType": root.key_type, "PrivateKeyBits": root.key_bits}
+    kind, bits = type_and_bits(CLASSICAL) if root.own else (root.key_type, root.key_bits)
+    key_type = {"PrivateKeyType": kind, "PrivateKeyBits": bits}
     replaced = {fold(name) for name in key_type}
     given = {name: value for name, value in wanted.given.items() if fold(name) not in replaced} | key_type
-    effective = replace(effective, private_key_type=root.key_type, private_key_bits=root.key_bits)
+    effective = replace(effective, private_key_type=kind, private_key_bits=bits)
     return replace(wanted, given=given, effective=effective)
 
 

@@ -33,6 +33,7 @@ from caserver.server.operations.ca import (
     RotateRoot,
     UndoRotation,
 )
+from caserver.server.operations.post_quantum import Consent
 from caserver.server.state.settings.configuration import CAConfiguration, parse_update
 from caserver.server.state.stored.model import CAState, KeyName, RootID
 from caserver.server.state.views.held_keys import key_of
@@ -52,6 +53,7 @@ class Intent(Struct, frozen=True):
     force: bool = False  # the operator accepts a failed proof
     may_readmit: bool = False  # the operator allows the return of a withdrawn external root
     readmits: tuple[RootID, ...] = ()  # as in ``BeginReturn``; the plan sets it
+    consent: Consent = Consent()  # for the trial of a change to ML-DSA
 
 
 def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, keys: CAKeys, now: int) -> Intent:
@@ -67,7 +69,7 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
                 body.reveal(), keys.providers, stored=stored, cluster_id=state.cluster_id, patch=patch
             )
             check_index(state, cas, update.modify_index)
-            return Intent(update.configuration)
+            return Intent(update.configuration, consent=request.consent or Consent())
         case InstallChain(chain=text, without_cross_signing=without, allow_withdrawn_root=allowed):
             wanted = with_root(stored, keys, *_key_and_chain(text, state, stored, keys))
             return Intent(replace(wanted, force_without_cross_signing=without), may_readmit=bool(allowed))
@@ -79,7 +81,13 @@ def read_intent(request: AnyChange, state: CAState, *, stored: CAConfiguration, 
         case UndoRotation():
             former = latest_former(state, now)
             wanted = configuration_with(former, stored, keys)
-            return Intent(wanted, Effect.ROTATE, "the former root was requested", returns_to=former.id)
+            return Intent(
+                wanted,
+                Effect.ROTATE,
+                "the former root was requested",
+                returns_to=former.id,
+                consent=request.consent or Consent(),
+            )
         case DistrustRoot(root_id=root_id):
             active = state.active_root
             if active is None or root_id not in {"", active.id}:

@@ -19,6 +19,7 @@ from caserver.pki.given_chain import strict_warnings
 from caserver.pki.name_constraints import readable_limits
 from caserver.pki.operator_root import dns_name_faults, operator_chain
 from caserver.server.authority.grants.claims import require_claims_allowed, template_warnings
+from caserver.server.authority.post_quantum.rules import algorithms_after, require_generated, way_back_warnings
 from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, SameRoot, bridge
 from caserver.server.authority.rotation.chain_proof import java_warnings
@@ -35,6 +36,7 @@ from caserver.server.state.settings.comparison import changes
 from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, CAState, Index
+from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.leaf_contents import NameRules
 from caserver.server.state.views.lifecycle import EXTERNAL_LEAD, latest_rotation, rotation_at
 from caserver.server.state.views.lineage import Lineage, lineage
@@ -95,6 +97,7 @@ def plan_change(
     active, wanted = state.active_root, intent.configuration
     new = inspection.lineage(wanted)
     effect, reason = _effect_of_intent(active, intent, stored, inspection)
+    require_generated(wanted, (inspection.root_pem, *inspection.chain))
     _check(active, wanted, stored, inspection, effect)
     if _is_before_first_change(state):
         require_own_path(inspection)
@@ -185,6 +188,9 @@ def _warnings(decision: _Decision) -> Iterator[str]:
     yield from distrust_warnings(state, state.root(intent.distrusts))
     if rotation:
         yield from rotation_warnings(state, is_cross_signed=way.is_promised)
+    if rotation:
+        after = algorithms_after(state, wanted)
+        yield from way_back_warnings(Algorithms.of(state), after, is_cross_signed=way.is_promised)
     yield from _return_warnings(state.root(intent.returns_to), wanted, now)
 
 

@@ -8,6 +8,7 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.certificates import describe
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign
 from caserver.server.authority.rotation.former_roots import distrust_steps
 from caserver.server.operations.ca import Effect, RootChange
@@ -34,6 +35,7 @@ def effects(
         "IntermediateCertTTL": "IntermediateCertTTL has no effect: the root signs leaves itself." if direct else "",
         "LeafDNSNames": _names(effective, window),
         "LeafCommonName": _subject(effective, window),
+        "LeafKeyType": _leaf_keys(effective, window),
         "RootCertTTL": "RootCertTTL applies to the next generated root.",
         "AutoRotate": _rotations(wanted, next_rotation, now),
         "RotationPeriod": _rotations(wanted, next_rotation, now)
@@ -45,6 +47,15 @@ def effects(
     if wanted.custody.own:
         texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root or CSR."
     return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
+
+
+def _leaf_keys(wanted: Effective, window: int) -> str:
+    if wanted.private_key_type != MLDSA:
+        return "LeafKeyType has no effect without an ML-DSA root."
+    return (
+        f"Leaves get {wanted.leaf_key_type or 'P-256'} keys within {window} s, unless their service has its own key type. "
+        "Pods, agents before release 0.4.0 and other clients that send CSRs keep their key types."
+    )
 
 
 def _names(wanted: Effective, window: int) -> str:

@@ -15,11 +15,13 @@ from msgspec.structs import asdict, replace
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
-from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
+from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX, CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.java_paths import for_cross_signing
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.serials import serial_from
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.key_reach import KeyReach
+from caserver.server.authority.post_quantum.rules import require_generated
 from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot, bridge, plain_return, same_root
 from caserver.server.authority.rotation.chain_proof import ChainProof, NewIssuer
@@ -63,6 +65,7 @@ class Preparation:
         provider = self._keys.provider(configuration, known, state)
         prepared = await provider.prepare(now=self._clock.now(), epoch=change.epoch)
         _require_abilities(configuration, prepared)
+        require_generated(configuration, (prepared.root_pem, *prepared.chain))
         new = NewIssuer(provider, prepared.lineage(configuration), configuration.effective.leaf_domains)
         if renewed is None or prepared.chain:  # the provider may have changed since the plan
             now = epoch_seconds(self._clock)
@@ -219,8 +222,9 @@ def _unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[
     ids = ", ".join(root.id for root in state.roots if root.pem in unreachable)
     if not ids:
         return ()
+    size = f" with {CROSS_SIGNED_BYTES_MAX} bytes," if any(root.key_type == MLDSA for root in state.roots) else ""
     warning = (
-        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates and none for these roots: {ids}; "
+        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates{size} and none for these roots: {ids}; "
         "proxies that trust only these roots reject new leaves until they have fetched the new root"
     )
     return (warning,)

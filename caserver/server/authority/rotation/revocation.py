@@ -31,7 +31,7 @@ from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.rotation import revocation_plan as plans
-from caserver.server.authority.rotation.former_roots import TakeCensus, pods_ending_with
+from caserver.server.authority.rotation.former_roots import pods_ending_with
 from caserver.server.authority.rotation.revocation_progress import Verdict, judge
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, Submit, Write
@@ -53,6 +53,7 @@ from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
 from caserver.server.state.stored.model import CARoot, CAState, Revocation, RootID, Stolen
 from caserver.server.state.stored.results import Refused
 from caserver.server.state.views.evidence import Timing
+from caserver.server.state.views.holders import TakeCensus
 from caserver.server.state.views.pods import OLD_ROOTS, PodLeaves
 from caserver.server.state.views.reissue import urgent_window
 from caserver.server.state.views.reported import RevocationStep, takes_reports

@@ -14,15 +14,18 @@ from msgspec.structs import replace
 
 from caserver.pki.carried_path import in_one_path
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, path_between, same_authority
+from caserver.pki.chain import accepts, path_between, same_authority
 from caserver.pki.keys import key_info
-from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes
+from caserver.pki.post_quantum.parameters import name_of, type_and_bits
+from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes, within_limits
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
 from caserver.server.operations.ca import RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.expiry import kept_until
 from caserver.server.state.settings.configuration import CAConfiguration
-from caserver.server.state.stored.model import CARoot, CAState
+from caserver.server.state.stored.model import CARoot, CAState, Effective
+from caserver.server.state.views.algorithms import Algorithms
+from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.lifecycle import linked_roots, listed_until, with_plausible_times
 from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, anchors_until, carried_during, oldest_first
@@ -37,8 +40,8 @@ def expected_root_change(
     at, active = datetime.fromtimestamp(now, UTC), state.active_root
     new = inspection.lineage(wanted)
     signer = root_key = _root_key_type(wanted, new, inspection.public_key)
-    carried = new_links(state, new.root, way, now)
     cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
+    carried = new_links(state, new.root, way, now, planned_bytes=cross_signed_bytes)
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in (*new.given, *carried)]
     if new.given:
         signer = key_info(load_certificate(new.signer).public_key())
@@ -50,7 +53,7 @@ def expected_root_change(
         to_root_id=new.root_id,
         cross_signed=way.is_promised or _leads_to(active, new.root, carried, at),
         chain_certificates=1 + len(sizes),
-        chain_bytes=leaf_bytes(signer) + sum(sizes),
+        chain_bytes=leaf_bytes(signer, _leaf_key(signer, wanted.effective)) + sum(sizes),
         leaves=leaves,
         reissue_seconds=int(reissue_time(leaves, wanted.effective.csr_max_per_second)),
         old_root_removed_at=_removed_at(state, new, way, carried, now),
@@ -88,13 +91,14 @@ def completed_root_change(state: CAState, planned: RootChange | None, now: int, 
         former = state.root(planned.from_root_id)  # the same root if only its provider changed
     at = datetime.fromtimestamp(now, UTC)
     intermediates = NewChains(state, active).at(now)
-    signer = describe(lineage(active).issuer)
+    issuer = describe(lineage(active).issuer)
+    signer = issuer.key_type, issuer.key_bits
     return RootChange(
         from_root_id="" if former is None else former.id,
         to_root_id=active.id,
         cross_signed=_leads_to(former, active.pem, lineage(active).links, at),
         chain_certificates=1 + len(intermediates),
-        chain_bytes=leaf_bytes((signer.key_type, signer.key_bits)) + sum(map(der_bytes, intermediates)),
+        chain_bytes=leaf_bytes(signer, _leaf_key(signer, settings_of(state))) + sum(map(der_bytes, intermediates)),
         leaves=leaves,
         reissue_seconds=int(renew_window(state, leaves)),
         old_root_removed_at=None if former is None else listed_until(state, now).get(former.id),
@@ -115,14 +119,21 @@ def _root_key_type(wanted: CAConfiguration, new: Lineage, public_key: bytes) -> 
     return key_info(load_der_public_key(public_key)) if public_key else _key_type(wanted)
 
 
+def _leaf_key(signer: KeyType, effective: Effective) -> KeyType:
+    return type_and_bits(Algorithms(name_of(*signer), effective.leaf_key_type or "", {}).leaf())
+
+
 def _key_type(wanted: CAConfiguration) -> KeyType:
     return wanted.effective.private_key_type, wanted.effective.private_key_bits
 
 
-def new_links(state: CAState, root_pem: str, way: Bridge, now: int, crossed: str = "") -> tuple[str, ...]:
+def new_links(
+    state: CAState, root_pem: str, way: Bridge, now: int, crossed: str = "", *, planned_bytes: int = 0
+) -> tuple[str, ...]:
     """Return the links of leaves under a new root: those of the bridge, then the path of the active root.
 
-    ``crossed`` is the certificate that the signer of the bridge has made; it is blank in a plan.
+    ``crossed`` is the certificate that the signer of the bridge has made. In a plan it is blank, and has
+    ``planned_bytes``. The oldest links give way if the chain is full, so its size never stops a rotation.
     """
     signer, first = way.signer, (crossed,) if way.signer else way.links
     active, returning = state.active_root, state.root(describe(root_pem).id if root_pem else "")
@@ -136,7 +147,7 @@ def new_links(state: CAState, root_pem: str, way: Bridge, now: int, crossed: str
     listed = oldest_first(state.roots if returning else linked_roots(state, now))
     path = partial(in_one_path, start, listed=listed, came_from=returning.pem if returning else "")
     rest = path([pem for pem in known if now in carried_during(state, pem)])
-    return (*first, *path(rest[: CROSS_SIGNED_MAX - len(first)]))
+    return (*first, *path(within_limits(rest, after=[der_bytes(pem) if pem else planned_bytes for pem in first])))
 
 
 def _is_twin(one: str, other: str) -> bool:

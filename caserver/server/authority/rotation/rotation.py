@@ -36,6 +36,9 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.key_reach import KeyReach
+from caserver.server.authority.post_quantum.findings import with_result
+from caserver.server.authority.post_quantum.rules import algorithms_after
+from caserver.server.authority.post_quantum.trials import Trials, Tried
 from caserver.server.authority.rotation.bridge import Bridge
 from caserver.server.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.server.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
@@ -84,6 +87,7 @@ class Rotation:
         preparation: Preparation,
         guard: ClockGuard,
         reach: KeyReach,
+        trials: Trials,
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         clock: Clock,
@@ -95,6 +99,7 @@ class Rotation:
         self._preparation = preparation
         self._guard = guard
         self._reach = reach
+        self._trials = trials
         self._reissued = reissued
         self._pod_leaves = pod_leaves
         self._clock = clock
@@ -106,10 +111,13 @@ class Rotation:
         After InvalidConfig and Conflict nothing has changed. After CommitUnknown, repeat the call with the same request ID:
         it returns the result, or completes the change. An announced change no longer depends on the caller's permission.
         """
+        return await self._trials.around(write, partial(self._decide, write, request))
+
+    async def _decide(self, write: Write, request: AnyChange, tried: Tried | None) -> Plan:
         if request.dry_run:
-            return await write.each_time(partial(self._foresee, request), turn=self._tasks)
+            return await write.each_time(partial(self._foresee, request, tried), turn=self._tasks)
         return await write.once(
-            lambda attempt: self._change(attempt.submit, attempt.state, request, attempt.caller.request_id),
+            lambda attempt: self._change(attempt.submit, attempt.state, request, attempt.caller.request_id, tried),
             repeated=self._earlier_result,
             turn=self._tasks,
             prepare=self._complete_announced_change,
@@ -131,17 +139,17 @@ class Rotation:
         await self._complete_announced_change()
         await self._change(partial(submit, self._log), self._log.state, request, request_id)
 
-    async def _foresee(self, request: AnyChange, attempt: Attempt) -> Plan:
+    async def _foresee(self, request: AnyChange, tried: Tried | None, attempt: Attempt) -> Plan:
         """Return the plan without writing anything. What would refuse the change is a fault of the plan."""
         state = attempt.state
         if state.change is not None:
             raise Conflict("another change of the CA is in progress; try again in a moment")
         try:
-            return await self._with_trial(await self._plan_request(state, request))
+            return await self._with_device_key(await self._plan_request(state, request, tried))
         except (InvalidConfig, ProviderRefused, ProviderUnavailable) as exc:
             return Plan.refused(exc, state.configuration_index)
 
-    async def _with_trial(self, planned: PlannedChange) -> Plan:
+    async def _with_device_key(self, planned: PlannedChange) -> Plan:
         """Return the plan, after the device has made a key like that of the change. Only that shows whether it can."""
         if not _makes_device_key(planned):
             return planned.plan
@@ -155,8 +163,12 @@ class Rotation:
         warnings = (*planned.plan.warnings, *await self._tasks.at_provider(trial))
         return replace(planned.plan, warnings=tuple(dict.fromkeys(warnings)))
 
-    async def _change(self, propose: Submit, state: CAState, request: AnyChange, request_id: str) -> Plan:
-        planned = await self._plan_request(state, request)
+    async def _change(
+        self, propose: Submit, state: CAState, request: AnyChange, request_id: str, tried: Tried | None = None
+    ) -> Plan:
+        planned = await self._plan_request(state, request, tried)
+        if planned.plan.faults:
+            raise InvalidConfig("\n".join(planned.plan.faults))
         match planned.plan.effect:
             case Effect.NOTHING:
                 return replace(planned.plan, index=planned.expect_index)
@@ -173,6 +185,7 @@ class Rotation:
         if state.active_root is None:
             stored = self._stored(state)
             planned = await self._plan(state, Intent(stored), stored)
+            await self._trials.result_for(state, algorithms_after(state, stored), None)
             await self._carry_out(partial(submit, self._log), planned, self._new_id(), force=False)
 
     async def _complete_announced_change(self) -> None:
@@ -191,16 +204,22 @@ class Rotation:
         except CaserverError as exc:
             _log.warning("aborted the CA change of a former leader", error=exc.detail)
 
-    async def _plan_request(self, state: CAState, request: AnyChange) -> PlannedChange:
+    async def _plan_request(self, state: CAState, request: AnyChange, tried: Tried | None) -> PlannedChange:
+        """Return the plan of a request. It has faults if its trial stops the change."""
         stored = self._stored(state)
         intent = read_intent(request, state, stored=stored, keys=self._keys, now=epoch_seconds(self._clock))
         require_level_for(state, self._log.leadership, intent.configuration)
         if intent.may_readmit:
             require_level(state, self._log.leadership, BeginReturn.level, "the return of a withdrawn root")
         try:
-            return await self._plan(state, replace(intent, force=request.force), stored)
+            planned = await self._plan(state, replace(intent, force=request.force), stored)
         except InvalidConfig as exc:
             raise with_granted_names(exc, state, intent.configuration) from exc
+        result = await self._trials.result_for(state, algorithms_after(state, intent.configuration), tried)
+        if result is not None:
+            planned = replace(planned, plan=with_result(planned.plan, result, intent.consent))
+        unproven = self._trials.proof_warnings(state) if planned.plan.rotated else ()
+        return replace(planned, plan=replace(planned.plan, warnings=(*planned.plan.warnings, *unproven)))
 
     async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
         active, wanted = state.active_root, intent.configuration

@@ -40,6 +40,7 @@ from caserver.server.state.machine.restore_apply import apply_restore
 from caserver.server.state.machine.revocation import after_return, begin_revocation, end_revocation
 from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
 from caserver.server.state.machine.theft import Theft
+from caserver.server.state.machine.trial_apply import set_trial
 from caserver.server.state.machine.trust_apply import after_theft, apply_trust
 from caserver.server.state.stored.commands import (
     AbortChange,
@@ -69,8 +70,10 @@ from caserver.server.state.stored.commands import (
     SetConfiguration,
     SetIntermediate,
     SetJWTSettings,
+    SetKeyGrant,
     SetOwnIntermediate,
     SetServiceGrant,
+    SetTrial,
     TrustCommand,
 )
 from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
@@ -549,7 +552,9 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     IssueHeldLeaves: issue_leaves,
     RecordSerials: record_serials,
     SetServiceGrant: set_service_grant,
+    SetKeyGrant: set_service_grant,
     RenewService: renew_service,
+    SetTrial: set_trial,
     ExpireLeaves: expire_leaves,
     Reseal: reseal,
     RefreshPartner: refresh_partner,

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+
+from immutables import Map
 
 from caserver.server.state.machine.indexes import NameIndex
 from caserver.server.state.stored.login import Claim, Host
 from caserver.server.state.stored.model import CAState, FreedName, Grants, ServiceGrant
 
 NO_GRANTS, NO_GRANT = Grants(), ServiceGrant()
+_NO_KEY_TYPES: Map[str, str] = Map()
 Owned = tuple[Claim, Host | None]  # None: all holders of the service get the name
 GRANTED = NameIndex[str, ServiceGrant](lambda _, grant: (each.name for each in grant.claims))  # ``Grants.services``
 FREED = NameIndex[tuple[str, str], FreedName](lambda key, _: key[:1])  # ``Grants.freed``
@@ -30,9 +33,20 @@ def changed_services(before: Grants, after: Grants) -> set[str] | None:
     """Return the services whose grant was changed, or whose holders were told to take new keys; None if any may be."""
     if (granted := GRANTED.changed_keys(before.services, after.services)) is None:
         return None
-    old, new = before.renewals, after.renewals
-    renewed = () if old is new else (each for each in {*old, *new} if old.get(each) != new.get(each))
-    return {*granted, *renewed}
+    return {
+        *granted,
+        *_differing(before.renewals, after.renewals),
+        *_differing(key_types_of(before), key_types_of(after)),
+    }
+
+
+def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    return [] if old is new else [each for each in {*old, *new} if old.get(each) != new.get(each)]
+
+
+def key_types_of(grants: Grants) -> Map[str, str]:
+    """Return the services that have their own type of leaf keys."""
+    return grants.key_types or _NO_KEY_TYPES
 
 
 def grants_of(state: CAState) -> Grants:

@@ -13,12 +13,12 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.pki.dns_names import template_of
-from caserver.server.state.machine.claims import FREED, GRANTED, NO_GRANT, Owned, all_claims, grants_of
+from caserver.server.state.machine.claims import FREED, GRANTED, NO_GRANT, Owned, all_claims, grants_of, key_types_of
 from caserver.server.state.machine.ledger import without
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.acl import ACLState, with_hosts
-from caserver.server.state.stored.commands import RenewService, SetServiceGrant
+from caserver.server.state.stored.commands import RenewService, SetKeyGrant, SetServiceGrant
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL
 from caserver.server.state.stored.login import Claim, Host
 from caserver.server.state.stored.model import CAState, FreedName, Grants, Index, RequestRecord
@@ -55,6 +55,10 @@ def set_service_grant(state: CAState, command: SetServiceGrant) -> Step:
         return state, refusal or Refused(Reason.STALE_INDEX, "the grant has changed")
     services = grants.services.set(command.service, grant)
     changed = with_ended(state, {*former.claims} - {*grant.claims}, state.next_index)
+    if isinstance(command, SetKeyGrant):
+        others = without(key_types_of(grants), [command.service] if command.service in key_types_of(grants) else [])
+        key_types = others.set(command.service, command.key_type) if command.key_type else others
+        changed = replace(changed, key_types=key_types or UNSET)
     kept = services.delete(command.service) if grant == NO_GRANT else services
     return _applied(state, replace(changed, services=GRANTED.follow(grants.services, kept, [command.service])), command)
 
@@ -158,6 +162,7 @@ def restored_grants(restore: RestoreInputs) -> Grants | UnsetType:
         renewals=_latest(saved.renewals.update(present.renewals)),
         freed=saved.freed.update(with_ended(cluster, ended, restore.index).freed),
         index=restore.index,
+        key_types=present.key_types,  # a type that an operator has given up would return without a trial
     )
 
 

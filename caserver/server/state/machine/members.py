@@ -128,6 +128,8 @@ MEMBERS: Mapping[str, Member] = {
     # The times of edits are evidence against a thief, who can choose the snapshot.
     "edits": Member(restore=Source.CLUSTER, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "restoring": Member(restore=Source.EMPTY, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    # Its chains end at a root of the replaced state. The audit trail has a line for its beginning and its end.
+    "trial": Member(restore=Source.EMPTY, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "roots": Member(
         restore=restored_roots,
         theft=with_distrusted_root,  # the other roots keep their keys; the operator distrusts each root separately

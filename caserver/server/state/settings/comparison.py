@@ -10,6 +10,7 @@ from msgspec import Struct
 from caserver.common.text.fields import REDACTED, Secret, fold, format_go_duration
 from caserver.common.text.pem import meaning
 from caserver.pki.dns_names import template_of
+from caserver.pki.post_quantum.parameters import CLASSICAL
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.state.settings.configuration import (
     DEFAULT_PROVIDER,
@@ -86,6 +87,7 @@ def _values(configuration: CAConfiguration) -> dict[str, object]:
     values |= {key: getattr(effective, name) for key, name in {**_DURATIONS, **_OTHERS}.items()}
     values["LeafDNSNames"] = ", ".join(map(template_of, effective.leaf_domains))
     values["LeafCommonName"] = template_of(effective.subject_domain) if effective.subject_domain else ""
+    values["LeafKeyType"] = effective.leaf_key_type or CLASSICAL
     values["RootCert"] = configuration.root_cert and [meaning(configuration.root_cert)]
     values["PrivateKey"] = configuration.private_key
     values["KeyLabel"] = name.label if (name := configuration.key_name) and not name.made else None

@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType, structs
 from caserver.common.text.fields import Fault, Fields, fold, format_go_duration
 from caserver.common.text.setting import Setting, keys_of
 from caserver.pki.dns_names import COMMON_NAME_MAX, DOMAINS_MAX, common_name, domain_of
+from caserver.pki.post_quantum.parameters import CLASSICAL, LEAF_KEY_CHOICES, MLDSA, SETS, name_of
 from caserver.pki.spiffe import choice_problem, normalise_cluster_id
 from caserver.server.state.stored.model import HOUR, Effective
 
@@ -45,14 +46,20 @@ SHARED_SETTINGS = (
     ),
     Setting(
         "PrivateKeyType",
-        "The type of the CA's key: `ec` or `rsa`. Changing it rotates the root.",
+        "The type of the CA's key: `ec`, `rsa` or [`mldsa`](../guides/post-quantum.md). Changing it rotates the root.",
         default=_DEFAULT.private_key_type,
     ),
     Setting(
         "PrivateKeyBits",
         "The size of the CA's key. For `ec` it is 256, 384 or 521; 224 works with a warning. For `rsa` it is 2048 or "
-        "4096. Changing it rotates the root.",
+        "4096. For `mldsa` it is 44, 65 or 87. Changing it rotates the root.",
         default=_DEFAULT.private_key_bits,
+    ),
+    Setting(
+        "LeafKeyType",
+        "The type of the keys that servers and workload agents generate for leaves: `ec`, `mldsa-44`, `mldsa-65` or "
+        "`mldsa-87`. ML-DSA applies only while the active root has an ML-DSA key.",
+        default=CLASSICAL,
     ),
     Setting(
         "CSRMaxPerSecond",
@@ -136,13 +143,19 @@ class ConfigReader:
             auto_rotate=fields.flag("AutoRotate"),
         )
         templates, subject = fields.texts("LeafDNSNames"), fields.text("LeafCommonName") or ""
+        leaf_key_type = fields.text("LeafKeyType") or CLASSICAL
         own(fields)
         fields.text("ClusterID")
         fields.text("TrustDomain")
         self._undecoded = tuple(fields.faults[already:])
         self._faulty = frozenset(fold(fault.field.rsplit(".", 1)[-1]) for fault in self._undecoded)
         domains = self._domains(templates)
-        return structs.replace(effective, leaf_domains=domains, subject_domain=self._subject(subject.strip(), domains))
+        return structs.replace(
+            effective,
+            leaf_domains=domains,
+            subject_domain=self._subject(subject.strip(), domains),
+            leaf_key_type=UNSET if leaf_key_type == CLASSICAL else leaf_key_type,
+        )
 
     def check(self, effective: Effective) -> None:
         """Check the ranges, in the order of Consul's Validate, then by our additional rules."""
@@ -151,6 +164,8 @@ class ConfigReader:
         self._check_lifetimes(effective)
         if self.decoded("PrivateKeyType", "PrivateKeyBits"):
             self._check_key(effective.private_key_type, effective.private_key_bits)
+        if (name := effective.leaf_key_type) and name not in SETS:
+            self.fault("LeafKeyType", f"{quoted(name[:_SHOWN_MAX])} is not known", f"use {LEAF_KEY_CHOICES}")
         for key, value in (
             ("CSRMaxPerSecond", effective.csr_max_per_second),
             ("CSRMaxConcurrent", effective.csr_max_concurrent),
@@ -226,9 +241,12 @@ class ConfigReader:
             self._lifetime("RotationPeriod", effective.rotation_period, "at least 1h", heading)
 
     def _check_key(self, kind: str, bits: int) -> None:
-        if kind not in ("ec", "rsa"):
+        if kind == MLDSA:
+            if name_of(kind, bits) not in SETS:
+                self.fault("PrivateKeyBits", f"{bits} does not fit an ML-DSA key", "use 44, 65 or 87")
+        elif kind not in ("ec", "rsa"):
             heading = "private key type must be either 'ec' or 'rsa'"
-            self.fault("PrivateKeyType", f"{quoted(kind)} is not known", 'use "ec" or "rsa"', heading)
+            self.fault("PrivateKeyType", f"{quoted(kind)} is not known", 'use "ec", "rsa" or "mldsa"', heading)
         elif kind == "ec" and bits not in _EC_BITS:
             heading = "EC key length must be one of (224, 256, 384, 521) bits"
             self.fault("PrivateKeyBits", f"{bits} does not fit an EC key", "use 224, 256, 384 or 521", heading)

@@ -20,12 +20,13 @@ import msgspec
 from caserver.common.text import pem, untrusted_json
 from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest
 from caserver.errors import InvalidConfig
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.state.settings.config_reader import SHARED_KEYS, ConfigReader, quoted
 from caserver.server.state.settings.provider_settings import ProviderSettings
-from caserver.server.state.stored.custody import Custody
+from caserver.server.state.stored.custody import Custody, Keeper
 from caserver.server.state.stored.model import Effective, KeyName, StoredConfiguration
 from caserver.server.state.stored.sealed import Sealed
 
@@ -179,6 +180,8 @@ def _read_config(reading: Reading, formats: Formats, cluster_id: str | None) -> 
     reader, form = reading.reader, formats[reading.provider]
     found = form.read(reading)
     reader.check(found.effective)
+    if fault := mldsa_fault(found):
+        reader.fault(fault.field, fault.problem, fault.remedy)
     found = msgspec.structs.replace(found, cluster_id=reader.cluster_id(cluster_id))
     former = reading.stored.trust_domain if reading.stored else None
     if chosen := reader.trust_domain(former, is_fixed=reading.in_force):
@@ -186,6 +189,22 @@ def _read_config(reading: Reading, formats: Formats, cluster_id: str | None) -> 
         found = msgspec.structs.replace(found, trust_domain=chosen, given=given)
     reader.fields.finish(also_known=known_keys(formats, reading.provider))
     return found, in_spelling_of(reading.config, reader.faults(), form)
+
+
+def mldsa_fault(configuration: CAConfiguration) -> Fault | None:
+    """Return why a configuration cannot have ML-DSA. The setting must describe the root, or a revocation would need a trial."""
+    if configuration.effective.private_key_type != MLDSA:
+        return None
+    classical = "set PrivateKeyType=ec PrivateKeyBits=256"
+    if configuration.custody.top_key is not Keeper.STATE:
+        problem = (
+            f"the provider {configuration.provider} has no ML-DSA: caserver generates and uses such keys only itself"
+        )
+        return Fault("PrivateKeyType", problem, f"{classical}, or use the provider {DEFAULT_PROVIDER}")
+    if configuration.custody.own:
+        remedy = f"{classical} for your own root, or replace that root first with `caserver connect ca rotate`"
+        return Fault("PrivateKeyType", "only a generated root can have an ML-DSA key", remedy)
+    return None
 
 
 def _with_key_type(body: _Body, stored: CAConfiguration) -> _Body:

@@ -14,7 +14,7 @@ from typing import ClassVar
 from caserver.server.state.stored.acl import ACLMode, Policy, Token
 from caserver.server.state.stored.federation import Bundle, Partner, Remote
 from caserver.server.state.stored.jwt_issuer import JWTSettings, SigningKey
-from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL, FIRST_LEVEL, JWT_LEVEL
+from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL, FIRST_LEVEL, JWT_LEVEL, MLDSA_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
 from caserver.server.state.stored.model import (
     BackendFacts,
@@ -266,6 +266,24 @@ class SetServiceGrant(_Command, frozen=True):
     service: str
     former: ServiceGrant
     grant: ServiceGrant
+
+
+class SetKeyGrant(SetServiceGrant, frozen=True):
+    """Replace the grant of a service together with its own type of leaf keys."""
+
+    level: ClassVar[int] = MLDSA_LEVEL
+
+    key_type: str  # empty: LeafKeyType
+
+
+class SetTrial(_Command, frozen=True):
+    """Ask all holders to try ML-DSA chains, or end that trial."""
+
+    level: ClassVar[int] = MLDSA_LEVEL
+
+    at: int
+    trial_id: str
+    is_open: bool
 
 
 class RenewService(_Command, frozen=True):
@@ -549,7 +567,9 @@ Command = (
     | IssueHeldLeaves
     | RecordSerials
     | SetServiceGrant
+    | SetKeyGrant
     | RenewService
+    | SetTrial
     | ExpireLeaves
     | Reseal
     | RefreshPartner

@@ -17,3 +17,4 @@ FEDERATION_LEVEL = 3
 JWT_LEVEL = 3
 HOLDERS_LEVEL = 4  # the ledger names the sender of each CSR
 INHERITANCE_LEVEL = 4  # a restore records which keys another cluster may need
+MLDSA_LEVEL = 4

@@ -47,6 +47,7 @@ class Effective(Value, frozen=True):
     auto_rotate: bool = False  # replace generated roots after each rotation_period
     leaf_domains: tuple[str, ...] = ()  # of the DNS names of leaves, sorted
     subject_domain: str | UnsetType = UNSET  # one of them, for the common name; level 3
+    leaf_key_type: str | UnsetType = UNSET  # a parameter set of ML-DSA; it applies below an ML-DSA root; level 4
 
     @property
     def naming(self) -> tuple[tuple[str, ...], str]:
@@ -94,7 +95,7 @@ class CARoot(Value, frozen=True):
     serial: int
     not_before: int
     not_after: int
-    key_type: str  # "ec" | "rsa"
+    key_type: str  # "ec" | "rsa" | "mldsa"
     key_bits: int
     signing_key_id: str  # subject key ID of the certificate that issues leaves, lower-case hex with colons
     provider: str
@@ -331,6 +332,7 @@ class Grants(Value, frozen=True):
     renewals: Map[str, int] = Map()  # service -> index at which its holders were last told to take new keys
     freed: Map[tuple[str, str], FreedName] = Map()  # by name and service; a template has no service
     index: Index = Index(0)  # of the last change, also of the names of a host
+    key_types: Map[str, str] | UnsetType = UNSET  # service -> its own LeafKeyType; level 4
 
 
 class Inheritance(Value, frozen=True):
@@ -374,6 +376,7 @@ class CAState(Value, frozen=True):
     sequence: BundleSequence | UnsetType = UNSET
     inheritance: Inheritance | UnsetType = UNSET
     edits: Edits | UnsetType = UNSET
+    trial: str | UnsetType = UNSET  # ID of the trial of ML-DSA chains that holders are asked to make
 
     @property
     def level(self) -> int:

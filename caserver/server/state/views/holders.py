@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from math import ceil, inf
 from operator import attrgetter
+from typing import Protocol
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -474,3 +475,11 @@ def _lacks_service(state: CAState, service: str, holder: str) -> bool:
     if kind != "host" or not (mode and mode.enabled) or mode.default_allow or (host := state.acl.host(name)) is None:
         return False
     return service not in host.services and service.removesuffix("-sidecar-proxy") not in host.services
+
+
+class TakeCensus(Protocol):
+    """Counts the holders, as ``node.receipts`` does."""
+
+    async def __call__(self, state: CAState, *, always: bool = False) -> Census:
+        """Return the census; without a former root, it is empty unless ``always`` is given."""
+        ...

@@ -13,18 +13,22 @@ from ipaddress import ip_address
 from cryptography import x509
 from msgspec import Struct
 from msgspec.json import encode
+from msgspec.structs import replace
 
-from caserver.errors import InvalidRequest, NotInitialized
+from caserver.errors import InvalidCSR, InvalidRequest, NotInitialized
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.chain import named
+from caserver.pki.csr import KEY_POLICY
 from caserver.pki.dns_names import common_name, dns_names, template_of
 from caserver.pki.granted_names import by_kind, general_name
 from caserver.pki.name_constraints import permits_name
+from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.spiffe import ServiceID
 from caserver.server.state.machine.claims import NO_GRANT, Owned, all_claims, grants_of
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import CAState, Effective
+from caserver.server.state.views.algorithms import Algorithms, leaf_key_type
 from caserver.server.state.views.links import offered
 
 TTL_MIN = 600  # seconds
@@ -41,6 +45,7 @@ class LeafGrant(Struct, frozen=True):
     common_name: str  # empty: no subject
     ttl: int  # seconds
     revision: str  # as ``revision_for`` returns it
+    key_type: str = ""  # the parameter set of ML-DSA that its key may have; a classical key is always allowed
 
 
 class NameRules(Struct, frozen=True):
@@ -89,7 +94,27 @@ def grant_for(state: CAState, service: str, *, datacenter: str, host_id: str = "
         common_name(service, effective.subject_domain or ""),
         min(filter(None, (effective.leaf_ttl, own.ttl, ttl))),
         own.revision,
+        own.key_type,
     )
+
+
+def type_refusal(grant: LeafGrant, public_key: bytes) -> InvalidCSR | None:
+    """Refuse an ML-DSA key that the grant lacks: no trial has shown that the peers of the service accept it."""
+    if (name := name_of_key(public_key)) in {"", grant.key_type}:
+        return None
+    if grant.key_type:
+        return InvalidCSR(
+            f"the key of the CSR is {name}, but leaves of {grant.service} have {grant.key_type}; use that"
+        )
+    return InvalidCSR(
+        f"unsupported key type in the CSR: leaves of {grant.service} have no ML-DSA keys; {KEY_POLICY}, "
+        "or see: caserver help post-quantum"
+    )
+
+
+def for_own_key(grant: LeafGrant, public_key: bytes) -> LeafGrant:
+    """Return the grant for a key that a server has generated. If that server lagged, the revision makes it ask again."""
+    return grant if name_of_key(public_key) == grant.key_type else replace(grant, revision=OUTDATED)
 
 
 def revision_for(state: CAState, service: str, host_id: str = "") -> str:
@@ -99,7 +124,13 @@ def revision_for(state: CAState, service: str, host_id: str = "") -> str:
 
 def grants_version(state: CAState) -> str:
     """Return a text that changes when any revision may have. A root that leaves can take its constraints along."""
-    return f"{grants_of(state).index}.{len(NameRules.in_force(state).constrained)}"
+    version, algorithms = f"{grants_of(state).index}.{len(NameRules.in_force(state).constrained)}", Algorithms.of(state)
+    return f"{version}.{algorithms.root}.{algorithms.default}" if algorithms.root else version
+
+
+def has_revisions(state: CAState) -> bool:
+    """Return whether the leaves of any service may have a revision."""
+    return bool(state.grants or leaf_key_type(state))
 
 
 def omitted_claims(state: CAState) -> list[Owned]:
@@ -128,12 +159,18 @@ class _OwnPart(Struct, frozen=True):
     ip_addresses: tuple[bytes, ...] = ()
     ttl: int = 0
     revision: str = ""
+    key_type: str = ""
 
 
 _NOTHING = _OwnPart()
 
 
 def _own_part(state: CAState, service: str, host_id: str) -> _OwnPart:
+    granted, key_type = _granted_part(state, service, host_id), leaf_key_type(state, service)
+    return replace(granted, revision=f"{granted.revision}{key_type}", key_type=key_type) if key_type else granted
+
+
+def _granted_part(state: CAState, service: str, host_id: str) -> _OwnPart:
     if not (grants := state.grants):
         return _NOTHING
     record, renewed = grants.services.get(service, NO_GRANT), grants.renewals.get(service, 0)

@@ -8,10 +8,11 @@ from caserver.common.text.fields import fold
 from caserver.common.text.pem import blocks
 from caserver.errors import Conflict
 from caserver.pki.given_chain import refused_before_level_3
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, CAConfiguration
-from caserver.server.state.stored.level_numbers import FIRST_LEVEL, GRANTS_LEVEL
+from caserver.server.state.stored.level_numbers import FIRST_LEVEL, GRANTS_LEVEL, MLDSA_LEVEL
 from caserver.server.state.stored.model import CAState
 
 CHAIN_LEVEL = 2
@@ -37,6 +38,10 @@ def require_level_for(
     for key in ("LeafCommonName", "TrustDomain"):
         if fold(key) in map(fold, configuration.given):  # older servers refuse even an empty one
             require_level(state, leadership, GRANTS_LEVEL, key)
+    if configuration.effective.private_key_type == MLDSA:
+        require_level(state, leadership, MLDSA_LEVEL, "an ML-DSA root")
+    if fold("LeafKeyType") in map(fold, configuration.given):
+        require_level(state, leadership, MLDSA_LEVEL, "LeafKeyType")
     if chain or len(blocks(configuration.root_cert or "")) > 1:
         require_level(state, leadership, CHAIN_LEVEL, "a chain of certificates")
     if chain and (feature := refused_before_level_3(chain, root, signs_leaves=configuration.root_cert is not None)):

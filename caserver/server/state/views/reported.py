@@ -61,6 +61,8 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     unchecked: bool = False
     run: str = ""
     since: float = 0.0  # epoch seconds; when the servers first heard of this reporter
+    trial: str = ""
+    verdict: str = ""
 
     @property
     def issuer(self) -> str:

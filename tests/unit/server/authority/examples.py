@@ -23,7 +23,19 @@ from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.token_key import TokenKey
 from caserver.server.node.to_leader import NoPeers
-from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, pods, receipts
+from caserver.server.operations import (
+    acl,
+    ca,
+    cluster,
+    federation,
+    grants,
+    health,
+    jwts,
+    login,
+    pods,
+    post_quantum,
+    receipts,
+)
 from caserver.server.operations.request import Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.state.machine.codec import encode_state
@@ -245,6 +257,9 @@ _SIMPLE = (
     cluster.ReadAudit(1),
     cluster.CheckKey("consul"),
     cluster.ReadDeviceUse(),
+    post_quantum.ReadLibrary(),
+    post_quantum.ReadTrial(),
+    post_quantum.MakeTrial("mldsa-44", ""),
     cluster.AdmitRestore(),
     federation.ReadPartners(),
     receipts.ExchangeReceipts(_PAGE),
@@ -275,6 +290,7 @@ _SIMPLE = (
     login.UpdateHost(HOST, ("db",), None, None),
     login.RemoveHost(HOST),
     grants.ChangeGrant("db", grants.Names(), 7200),
+    grants.ChangeKeyGrant("db", grants.Names(), None, key_type="ec", consent=post_quantum.Consent()),
     grants.RenewLeaves("db"),
     _federate("new.example"),
     federation.ChangePartner("old.example", None),

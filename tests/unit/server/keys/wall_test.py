@@ -61,6 +61,9 @@ EXPORTERS = {
     "server.node.leaf_requests:LeafRequests._certify": "the new key of a leaf, which the API gives to its service",
     "server.node.leaf_requests:LeafRequests._certify_by_csr": "the same, for a provider that signs only CSRs",
     "server.authority.rotation.chain_proof:ChainProof._probe": "a throw-away key of a leaf, for handshakes in memory",
+    "server.authority.post_quantum.chains:TrialChains._below_active_root": "the key of an expired leaf, for a trial",
+    "server.authority.post_quantum.chains:TrialChains._below_stand_in": "the same, but never the key of the stand-in",
+    "pki.post_quantum.library:has_mldsa": "a constant key, for a handshake in memory",
     "client.feed:_checked": "the key of a leaf, which the service has made itself",
     "client.host_keys:new_key": "the key of a host, for its file",
     "client.host_keys:plain_key": "the key of a host, for its file",
@@ -70,6 +73,7 @@ EXPORTERS = {
 # Functions of the server outside keys/ that parse or generate a private key, and so could export it.
 RAW_KEY_USERS = {
     "server.authority.rotation.chain_proof:ChainProof._probe": "a throw-away key of a leaf",
+    "server.authority.post_quantum.chains:TrialChains._new_key": "throw-away keys of a trial",
     "server.config.listener_tls:_pair_faults": "the operator's key for HTTPS",
     "server.config.listener_tls:read_certificate": "the operator's key for HTTPS",
     "server.imports.consul.takeover:Takeover._take_key": "cuts Consul's PrivateKey out of its text, for the configuration",

@@ -8,9 +8,11 @@ from msgspec.structs import astuple, replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
+from caserver.pki.post_quantum.library import TLSLibrary
+from caserver.pki.post_quantum.trial import Trial, TrialLeaf
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
-from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, receipts
+from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, post_quantum, receipts
 from caserver.server.operations.ca import SignLeaves
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
@@ -128,7 +130,13 @@ REQUESTS: list[Request[Any]] = [
     login.UpdateHost("h1", ("web",), None, ""),
     login.RemoveHost("h1"),
     grants.ChangeGrant("db", grants.Names(("db.example.org",), None, shared=True), 900),
+    grants.ChangeKeyGrant(
+        "db", grants.Names(), None, key_type="mldsa-65", consent=post_quantum.Consent(("old",), True)
+    ),
     grants.RenewLeaves("db"),
+    post_quantum.ReadLibrary(),
+    post_quantum.ReadTrial(),
+    post_quantum.MakeTrial("mldsa-65", "mldsa-44"),
     federation.Federate("eu.example", Endpoint("caserver", ("https://ca:8501",)), None, ("aa",), replace=True),
     federation.ChangePartner("eu.example", ("web",)),
     federation.ReadPartners(),
@@ -168,6 +176,8 @@ ANSWERS: list[Answer] = [
     federation.PartnersRead(5, {"eu.example": federation.Fetched(7, "no answer")}),
     jwts.JWTSigned(Secret(HUSH), "id", "spiffe://a/b", "k1", 1, 2),
     jwts.IssuerChanged(5),
+    post_quantum.LibraryRead(TLSLibrary("OpenSSL 3.5.0", True)),
+    post_quantum.TrialRead(Trial("mldsa-65", (TrialLeaf("mldsa-44", "chain", "key"),), TrialLeaf("", "chain", "key"))),
     grants.GrantChanged(5, ServiceGrant((Claim("db", "::1"),), 900), ("effect",), ()),
 ]
 

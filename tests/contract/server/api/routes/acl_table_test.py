@@ -57,6 +57,8 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/connect/ca/leaves"): Line("operator:read"),
     ("GET", "/v1/connect/ca/chains"): Line("operator:read"),
     ("GET", "/v1/connect/ca/forecast"): Line("operator:read"),
+    ("GET", "/v1/connect/ca/trial"): Line("service:write"),
+    ("PUT", "/v1/connect/ca/trial"): Line("operator:write", "/v1/connect/ca/trial?root=mldsa-44"),
     ("GET", "/v1/connect/ca/cleanup"): Line("operator:read"),
     ("PUT", "/v1/connect/ca/cleanup/forget"): Line("operator:write", "/v1/connect/ca/cleanup/forget?id=1"),
     ("PUT", "/v1/connect/ca/renew-intermediate"): Line("operator:write"),

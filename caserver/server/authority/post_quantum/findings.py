@@ -1,0 +1,134 @@
+"""Judges the holders after a trial, and says whether the change may go on. Pure functions.
+
+A service accepts only if each of its holders has said so in this very trial. Silence is never taken for acceptance.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from shlex import quote
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caserver.common.text.quoting import first_few
+from caserver.errors import InvalidConfig
+from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, MLDSA
+from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, Verdict
+from caserver.server.authority.post_quantum.rules import NO_BUNDLE_FORM, Question
+from caserver.server.operations.ca import Plan
+from caserver.server.operations.post_quantum import Consent, TrialFinding, TrialResult
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.holders import Census, Holding
+from caserver.server.state.views.reported import Goal
+
+_HOLDERS_NAMED, _LINES_MAX = 3, 50
+_UNKNOWN = "(unknown)"  # in the place of a service
+_SILENT = "its agent did not answer the trial"
+_NO_REPORTS = "it sends no reports, like pods, `caserver cert` and agents before release 0.4.0"
+_GAPS = "some leaves have no record of their holders"
+_READERS = f"a program has lately read /.well-known/spiffe-bundle, which will fail: {NO_BUNDLE_FORM}"
+_WORDS: Mapping[str, str] = {str(code): text for code, text in (REFUSALS | DOUBTS).items()}
+
+
+class Progress(Struct, frozen=True):
+    """How many reports have a verdict, and whether further ones may come."""
+
+    answers: int
+    is_complete: bool
+
+
+def progress(census: Census, trial_id: str) -> Progress:
+    """Count the answers. Several processes may share the name of a holder, so even a quiet one is awaited."""
+    running = [each for holding in census.holdings for each in holding.reports if not each.is_last]
+    answers = sum(each.trial == trial_id for each in running)
+    return Progress(answers, answers == len(running) and not census.awaits_reports)
+
+
+def result_of(state: CAState, census: Census, question: Question, trial_id: str, now: int) -> TrialResult:
+    """Sort the services by their worst holder."""
+    goal, holders = Goal.of_rotation(state), defaultdict[str, dict[str, list[str]]](dict)
+    for holding in census.holdings:
+        for reason in _reasons(holding, goal, trial_id, now):
+            holders[holding.service].setdefault(reason, []).append(holding.name)
+    accepting, refusing, unchecked = list[str](), list[TrialFinding](), list[TrialFinding]()
+    for service, by_reason in sorted(holders.items()):
+        if not any(by_reason):
+            accepting.append(service)
+        for reason, names in sorted(by_reason.items()):
+            finding = TrialFinding(service, tuple(sorted(names)[:_HOLDERS_NAMED]), reason)
+            if reason:
+                (refusing if reason in REFUSALS.values() else unchecked).append(finding)
+    unchecked += (TrialFinding(_UNKNOWN, (), each) for each in _unknown(state, census))
+    return TrialResult(question.root, question.leaves, tuple(accepting), tuple(refusing), tuple(unchecked))
+
+
+def _reasons(holding: Holding, goal: Goal, trial_id: str, now: int) -> set[str]:
+    """Return the reasons of all processes of a holder; an empty one stands for acceptance."""
+    if not holding.reports:
+        return {_NO_REPORTS}
+    answered = [each for each in holding.reports if each.trial == trial_id]
+    found = {"" if each.verdict == Verdict.ACCEPTS else _WORDS.get(each.verdict, _SILENT) for each in answered}
+    return found | {_SILENT for each in goal.running(holding.reports, now) if each.trial != trial_id}
+
+
+def _unknown(state: CAState, census: Census) -> Iterator[str]:
+    if doubt := census.doubt() or (_GAPS if census.has_gaps else ""):
+        yield doubt
+    if census.is_bundle_read and not any(each.key_type == MLDSA for each in state.roots):
+        yield _READERS
+
+
+def bundle_endpoints(census: Census) -> list[str]:
+    """Name the services at which other trust domains read the roots."""
+    return sorted({each.service for each in census.holdings if any(one.serves_bundle for one in each.reports)})
+
+
+def lines(result: TrialResult) -> list[str]:
+    """Return the result for people."""
+    leaves = f" and {', '.join(result.leaves)} leaves" if result.leaves else ""
+    found = [f"Trial of chains with an {result.root} root{leaves}:"]
+    found.append(f"  accept     {first_few([*result.accepting], _LINES_MAX) or '(none)'}")
+    for title, findings in (("refuse", result.refusing), ("unchecked", result.unchecked)):
+        found += (f"  {title:11}{_line(each)}" for each in findings[:_LINES_MAX])
+        if len(findings) > _LINES_MAX:
+            found.append(f"  {title:11}{len(findings) - _LINES_MAX} more; -dry-run -format=json lists all")
+    return found
+
+
+def _line(finding: TrialFinding) -> str:
+    where = f" on {', '.join(finding.holders)}" if finding.holders else ""
+    return f"{finding.service}{where}: {finding.reason}"
+
+
+def faults(result: TrialResult, consent: Consent) -> list[str]:
+    """Return why the change must stop, with the remedies; nothing if the operator has accepted every doubt."""
+    found = []
+    if refusing := sorted({each.service for each in result.refusing} - {*consent.refusing}):
+        names = quote(",".join(each.replace("%", "%25").replace(",", "%2C") for each in refusing[:_LINES_MAX]))
+        found.append(f"Upgrade the services that refuse. To let them break instead, add -allow-refusal={names}")
+    if result.unchecked and not consent.unchecked:
+        trial = result.root + "".join(f" -trial-leaf={each}" for each in result.leaves[:1])
+        found.append(
+            f"Try each unchecked program with `caserver doctor -tls=HOST:PORT -trial={trial}`, then add -allow-unchecked"
+        )
+    heading = "the change was refused, because it could break services"
+    return [heading, *lines(result), f"{KNOWN_VERSIONS}.", *found] if found else []
+
+
+def with_result(plan: Plan, result: TrialResult, consent: Consent) -> Plan:
+    """Return the plan with the result of its trial, or a refusal."""
+    if found := faults(result, consent):
+        return replace(Plan.refused(InvalidConfig("\n".join(found)), plan.modify_index), trial=result)
+    effects = (*lines(result), *plan.effects)
+    return replace(plan, trial=result, effects=effects, warnings=(*plan.warnings, *warnings(result, consent)))
+
+
+def warnings(result: TrialResult, consent: Consent) -> Iterator[str]:
+    """Name the services that the operator lets break, and the names that were not needed."""
+    refusing = {each.service for each in result.refusing}
+    if refusing:
+        yield f"these services have refused the trial, and will fail with the new chains: {first_few(sorted(refusing))}"
+    if needless := sorted({*consent.refusing} - refusing):
+        yield f"-allow-refusal names services that have not refused: {first_few(needless)}"

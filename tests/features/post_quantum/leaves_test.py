@@ -1,0 +1,181 @@
+"""The key types of leaves, and the way back to a classical root."""
+
+import pytest
+import pytest_asyncio
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from caserver.common.key_types import MLDSA_KEYS
+from caserver.pki.certificates import uses_mldsa
+from caserver.pki.keys import key_info
+from tests.contract.acl_world import MASTER, get, put
+from tests.contract.revoking import read
+from tests.features.post_quantum.rig import CA, EC, MLDSA, able_fleet, configure, key_of, to_mldsa, with_trial
+from tests.testkit.rigs.nodes import split_chain
+
+P256 = ("ec", 256)
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with able_fleet() as found:
+        await found.agent("web-1")
+        yield found
+
+
+async def cached(fleet, service="web"):
+    """Return the key type of the leaf in the cache of the server, after the window in which it follows a change."""
+    path = f"/v1/agent/connect/ca/leaf/{service}"
+    await get(fleet.world, path)
+    for _ in range(4):
+        await fleet.world.clock.advance(10)
+    leaf = read(await get(fleet.world, path))
+    key = load_pem_private_key(leaf["PrivateKeyPEM"].encode(), None).public_key()
+    assert key == x509.load_pem_x509_certificate(leaf["CertPEM"].encode()).public_key()
+    return key_info(key)
+
+
+async def granted(fleet, service="web"):
+    body = f'{{"Services": ["{service}"]}}'.encode()
+    (found,) = read(await fleet.world.fetch("POST", f"{CA}/grants", {"X-Consul-Token": MASTER}, body))
+    return found
+
+
+async def grant(fleet, service, key_type, query="allow-unchecked", verdicts=None):
+    return await with_trial(fleet, "PUT", f"{CA}/service/{service}?{query}", {"KeyType": key_type}, verdicts)
+
+
+@pytest.mark.parametrize("bits", [44, 65, 87])
+async def test_roots_and_leaves_follow_the_profile_of_rfc_9881(fleet, bits):
+    (web,) = fleet.holders
+    await to_mldsa(fleet, PrivateKeyBits=bits, LeafKeyType=f"mldsa-{bits}")
+    read(await web.renew(MLDSA_KEYS[bits].generate()))
+
+    leaf, root = (x509.load_pem_x509_certificate(each.encode()) for each in (web.chain, fleet.state.active_root.pem))
+    for certificate, allowed in (
+        (leaf, {"digital_signature"}),
+        (root, {"digital_signature", "key_cert_sign", "crl_sign"}),
+    ):
+        usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
+        assert {name.lstrip("_") for name, is_set in vars(usage).items() if is_set} == allowed
+        oid = f"2.16.840.1.101.3.4.3.{17 + [44, 65, 87].index(bits)}"
+        assert {
+            certificate.signature_algorithm_oid.dotted_string,
+            certificate.public_key_algorithm_oid.dotted_string,
+        } == {oid}
+        certificate.verify_directly_issued_by(root)
+
+
+async def test_an_mldsa_csr_needs_the_key_type_of_its_service_and_a_classical_one_always_works(fleet):
+    (web,) = fleet.holders
+
+    async def status(bits):
+        return (await web.renew(MLDSA_KEYS[bits].generate() if bits else None)).status
+
+    assert await status(65) == 400
+    await to_mldsa(fleet)
+    assert await status(65) == 400
+    read(await configure(fleet, {"LeafKeyType": "mldsa-65"}))
+    assert [await status(each) for each in (65, 44, 0)] == [200, 400, 200]
+
+
+async def test_the_setting_and_the_grant_choose_the_keys_of_cached_leaves(fleet):
+    await to_mldsa(fleet)
+    assert await cached(fleet) == P256
+
+    read(await grant(fleet, "web", "mldsa-44"))
+    assert [await cached(fleet), await cached(fleet, "db")] == [("mldsa", 44), P256]
+
+    read(await configure(fleet, {"LeafKeyType": "mldsa-65"}, "allow-unchecked"))
+    assert [await cached(fleet), await cached(fleet, "db")] == [("mldsa", 44), ("mldsa", 65)]
+
+    read(await grant(fleet, "db", "ec", query=""))
+    read(await with_trial(fleet, "DELETE", f"{CA}/service/web?allow-unchecked"))
+    assert [await cached(fleet), await cached(fleet, "db")] == [("mldsa", 65), P256]
+    assert [
+        (each["Service"], each["KeyType"]) for each in read(await get(fleet.world, f"{CA}/services"))["Services"]
+    ] == [("db", "ec")]
+
+
+async def test_the_setting_alone_changes_cached_leaves_and_the_revision_in_both_directions(fleet):
+    await to_mldsa(fleet)
+    seen = []
+    for key_type in ("ec", "mldsa-65", "ec"):
+        read(await configure(fleet, {"LeafKeyType": key_type}, "allow-unchecked"))
+        header = (await get(fleet.world, f"{CA}/roots")).headers.get("X-Caserver-Grants")
+        seen.append(
+            (
+                await cached(fleet),
+                (await granted(fleet)).get("KeyType"),
+                bool((await granted(fleet))["Revision"]),
+                bool(header),
+            )
+        )
+
+    assert seen == [(P256, None, False, False), (("mldsa", 65), "mldsa-65", True, True), (P256, None, False, False)]
+
+
+@pytest.mark.parametrize("way", ["setting", "grant", "end of an exemption"])
+async def test_every_way_to_mldsa_leaves_has_a_trial(fleet, way):
+    await to_mldsa(fleet)
+    refusal = {"web": "NotOffered"}
+    if way == "setting":
+        answer = await configure(fleet, {"LeafKeyType": "mldsa-65"}, verdicts=refusal)
+    elif way == "grant":
+        answer = await grant(fleet, "web", "mldsa-65", verdicts=refusal)
+    else:
+        read(await grant(fleet, "web", "ec"))
+        read(await configure(fleet, {"LeafKeyType": "mldsa-65"}))
+        answer = await with_trial(fleet, "DELETE", f"{CA}/service/web", verdicts=refusal)
+
+    assert answer.status == 400
+    assert "Trial of chains with an mldsa-65 root and mldsa-65 leaves:" in answer.text
+    assert "KeyType" not in await granted(fleet)
+
+
+@pytest.mark.parametrize(("key_type", "text"), [("mldsa-65", "need an ML-DSA root"), ("rsa", '"rsa" is not known')])
+async def test_a_wrong_grant_is_refused(fleet, key_type, text):
+    answer = await grant(fleet, "web", key_type)
+
+    assert (answer.status, text in answer.text, bool(fleet.state.grants)) == (400, True, False)
+
+
+async def test_undo_gives_chains_without_any_mldsa_and_a_return_tries_the_leaves_again(fleet):
+    (web,) = fleet.holders
+    await to_mldsa(fleet, LeafKeyType="mldsa-65")
+    read(await grant(fleet, "db", "mldsa-44"))
+    before = web.roots
+
+    plan = read(await put(fleet.world, f"{CA}/undo"))
+    await web.follow()
+
+    assert not any(map(uses_mldsa, split_chain(web.chain)))
+    assert (web.roots, web.accepts(web.chain)) == (before, True)
+    assert [await cached(fleet), await cached(fleet, "db")] == [P256, P256]
+    assert any(each.startswith("all leaves get P-256 keys again") for each in plan["Warnings"])
+    again = read(await with_trial(fleet, "PUT", f"{CA}/undo?allow-unchecked"))
+    assert again["Trial"]["Leaves"] == ["mldsa-44", "mldsa-65"]
+
+
+async def test_a_new_classical_root_is_cross_signed_and_the_plan_says_what_that_means(fleet):
+    (web,) = fleet.holders
+    await to_mldsa(fleet)
+
+    plan = read(await configure(fleet, EC))
+    await web.renew()
+
+    assert web.accepts(web.chain)
+    assert any("programs without ML-DSA cannot load them yet" in each for each in plan["Warnings"])
+
+
+async def test_no_csr_for_a_company_has_an_mldsa_key(fleet):
+    await to_mldsa(fleet)
+
+    answer = await put(fleet.world, f"{CA}/csr")
+
+    assert (answer.status, bool(fleet.state.pending_key)) == (400, False)
+
+
+async def test_a_new_cluster_can_begin_with_mldsa():
+    async with able_fleet(config=MLDSA | {"LeafKeyType": "mldsa-65"}) as fleet:
+        assert key_of(fleet.state.active_root.pem) == await cached(fleet) == ("mldsa", 65)
