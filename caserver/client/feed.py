@@ -8,7 +8,7 @@ partners and the keys of JWT-SVIDs, if the CA has any. Private keys are made her
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from math import inf
@@ -16,9 +16,11 @@ from urllib.parse import urlencode
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.grants import fetch_grants
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.model.answer import RootsAnswer, read_roots
 from caserver.client.model.bundles import refusal
@@ -50,9 +52,11 @@ from caserver.errors import InvalidRequest
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import REPORTER
 from caserver.pki.keys import pkcs8_pem
+from caserver.pki.post_quantum.parameters import type_and_bits
 from caserver.pki.spiffe import ServiceID, service_in, service_name
 
 BATCH_MAX = 100  # CSRs in one request; the limit of the API
+_MLDSA_BATCH_MAX = 20  # such a CSR has up to 10 kB, and its chain 40 kB
 THREADS = "caserver identities"  # name of the threads
 _TICK = 2.0  # seconds between two checks of clock and token
 _JUMP = 5.0  # seconds by which the wall clock must jump to count as a suspension
@@ -76,11 +80,6 @@ class _Signed(Struct, frozen=True):
     error: str = field(name="Error", default="")
     status: int = field(name="Status", default=0)
     revision: str = field(name="Revision", default="")
-
-
-class _Grant(Struct, frozen=True, rename="pascal"):
-    service: str
-    revision: str
 
 
 class Feed:
@@ -317,9 +316,12 @@ class Feed:
             self._check_clock()
             with self._changed:
                 self._advance(None)
-                roots, services = self._usable_roots(), self._due()[:BATCH_MAX]
+                roots, services = self._usable_roots(), self._due()
             if roots is not None and services:
-                is_signed, orders = self._order(roots, services), orders + 1
+                is_signed, orders = (
+                    self._order(roots, services[: _MLDSA_BATCH_MAX if roots.has_mldsa else BATCH_MAX]),
+                    orders + 1,
+                )
                 may_be_foreign = self.identities.trust is None and orders > 1
                 if may_be_foreign or (not is_signed and self._memory.clock.differs(self._now())):
                     self._servers.move_on()  # this server may belong to another CA, or have a wrong clock
@@ -381,7 +383,8 @@ class Feed:
         self._asked_grants = roots
         try:
             if roots.grants and (self._memory.lacks_grants or token != self._granted_to):
-                revisions = dict(self._revisions([*self._memory.services]))
+                grants = fetch_grants(self._servers, [*self._memory.services])
+                revisions = {service: each.revision for service, each in grants.items()}
                 for service in self._memory.services.keys() - revisions.keys():  # the answer leaves them out
                     self._servers.forbidden("service:write", service)
                 self._advance(Granted(revisions, roots.grants))
@@ -391,17 +394,6 @@ class Feed:
             self._granted_to = token
             self._note({_GRANTS: ""})
 
-    def _revisions(self, services: Sequence[str]) -> Iterator[tuple[str, str]]:
-        for start in range(0, len(services), BATCH_MAX):
-            body = msgspec.json.encode({"Services": services[start : start + BATCH_MAX]})
-            answer = self._servers.call("POST", "/v1/connect/ca/grants", body=body)
-            try:
-                yield from (
-                    (each.service, each.revision) for each in msgspec.json.decode(answer.body, type=list[_Grant])
-                )
-            except ValueError as exc:
-                raise ClientError("the server answered something else than grants") from exc
-
     def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
         if foreign := self._foreign(roots, services):
@@ -409,14 +401,16 @@ class Feed:
             services = [each for each in services if each not in foreign]
             if not services:
                 return False
-        private_keys = {service: self._entropy.private_key("ec", 256) for service in services}
-        csrs = [make_csr(key, _spiffe_id(roots, service)) for service, key in private_keys.items()]
         query = urlencode(
             self._holder | ({REPORTER: self._reporter.announced} if self._reporter and roots.reports else {})
         )
         path = "/v1/connect/ca/sign" + (query and f"?{query}")
         try:
             self._granted_to = self._granted_to or self._servers.log_in()
+            grants = fetch_grants(self._servers, services) if roots.has_mldsa else {}
+            key_types = {service: grants[service].key_type if service in grants else "" for service in services}
+            private_keys = {name: self._entropy.private_key(*type_and_bits(each)) for name, each in key_types.items()}
+            csrs = [make_csr(key, _spiffe_id(roots, service)) for service, key in private_keys.items()]
             answer = self._servers.call("PUT", path, body=msgspec.json.encode({"CSRs": csrs}))
             results = _read_signed(answer, len(csrs))
         except ClientError as exc:
@@ -424,6 +418,11 @@ class Feed:
             self._failed(dict.fromkeys(services, str(exc)), retry_after, is_outage=is_outage(exc))
             return False
         self._note({_TOKEN: ""})
+        # A grant that changed during the order may want another key. The revision of the key makes the leaf due again.
+        results = [
+            replace(each, revision=grants[service].revision) if service in grants else each
+            for service, each in zip(services, results, strict=True)
+        ]
         return self._receive(roots, private_keys, results)
 
     def _foreign(self, roots: RootsAnswer, services: Iterable[str]) -> dict[str, str]:

@@ -10,6 +10,9 @@ import struct
 from msgspec import Struct
 
 from caserver.common.text.fields import Secret
+from caserver.common.text.forms import certificates
+from caserver.errors import InvalidConfig
+from caserver.pki.certificates import uses_mldsa
 from caserver.pki.tls import certificate_requests, presented_chain, probing_context
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
@@ -51,7 +54,7 @@ class Probe:
         ValueError for an invalid host or name, and UnusableIdentity.
         """
         try:
-            context = probing_context(chain_pem, key)
+            context = probing_context(chain_pem, key, is_any_signature=key is not None and _has_mldsa(chain_pem))
         except (OSError, ValueError) as exc:
             raise UnusableIdentity(str(exc)) from exc
         found = self._attempt(context, server_name, waits=waits, is_postgresql=self._is_postgresql)
@@ -89,3 +92,9 @@ class Probe:
                 with contextlib.suppress(OSError, ValueError):
                     connection.unwrap()  # servers log a connection that just breaks off
             return found
+
+
+def _has_mldsa(chain_pem: str) -> bool:
+    with contextlib.suppress(ValueError, InvalidConfig):  # OpenSSL says what is wrong with the chain
+        return any(map(uses_mldsa, certificates(chain_pem)))
+    return False

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 from itertools import islice
 from math import ceil, inf
@@ -41,6 +42,7 @@ from caserver.pki.effect_report import (
     Report,
     ServiceReport,
 )
+from caserver.pki.post_quantum.trial import Judge, Trial, Verdict
 
 THREAD = "caserver reports"
 SOON = 3.5  # seconds; a leaf that is due within this time is awaited, as all are in the revocation of a small fleet
@@ -67,6 +69,7 @@ class _State(Struct, frozen=True):
 
     expires_at: int
     effect: Effect
+    verdict: tuple[str, str] | None  # with the ID of its trial first
 
 
 class _Sent(Struct, frozen=True):
@@ -88,10 +91,12 @@ class Reporter:
         only_last: bool = False,
         is_transient: bool = False,
         before: Reporter | None = None,
+        judge: Judge | None = None,
     ) -> None:
         """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report.
 
         ``is_transient``: the programs end with this process. ``before`` has reported under the former settings.
+        ``judge`` tries the program of a service with ML-DSA chains when the servers ask for that.
         """
         self.run: str = before.run if before else servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex()
         self.announced = TRANSIENT if is_transient else name  # in orders for leaves
@@ -105,6 +110,8 @@ class Reporter:
         self._caller: object = None
         self._supplies: Mapping[str, _Supply] = {}
         self._effects: Mapping[str, Effect] = {}
+        self._judge, self._trials = judge, dict[str, str]()  # by service: the latest trial that has begun
+        self._verdicts: dict[str, tuple[str, str]] = {}
         self._version = self._effects_version = 0  # of the identities
         self._sent: dict[str, _Sent] = {}
         self._ready_since, self._retry_at = inf, -inf  # monotonic
@@ -138,6 +145,23 @@ class Reporter:
             if roots is not None and not self._has_started:
                 self._has_started = True
                 self._servers.runtime.start_thread(self._run, THREAD)
+            if roots is not None and roots.trial:
+                self._take_part(roots.trial)
+
+    def _take_part(self, trial_id: str) -> None:
+        """Begin a trial for the services that have not had it."""
+        services = [each for each in self._supplies if self._trials.get(each) != trial_id]
+        if services and self._judge is not None:
+            from caserver.client.post_quantum import runs  # noqa: PLC0415 - most clients never see a trial
+
+            self._trials |= dict.fromkeys(services, trial_id)
+            runs.start(self._servers, services, self._judge, partial(self._note_verdict, trial_id))
+
+    def _note_verdict(self, trial_id: str, service: str, verdict: str) -> None:
+        with self._changed:
+            if self._trials[service] == trial_id:
+                self._verdicts[service] = trial_id, verdict
+                self._changed.notify_all()
 
     def finish(self, timeout: float) -> None:
         """Send the last report, with one attempt. Wait for it for ``timeout`` seconds at most."""
@@ -175,7 +199,9 @@ class Reporter:
     def _states(self) -> dict[str, _State]:
         return {
             name: _State(
-                each.expires_at, replace(effect, obstacle=first_of((effect.obstacle, each.obstacle)), is_pending=False)
+                each.expires_at,
+                replace(effect, obstacle=first_of((effect.obstacle, each.obstacle)), is_pending=False),
+                self._verdicts.get(name),
             )
             for name, each in self._supplies.items()
             if (effect := self._effects.get(name))
@@ -246,7 +272,9 @@ class OwnReporter(Reporter):
     """Reports for a program that uses the identities of its own feed, so the newest ones are always in effect."""
 
     def __init__(self, servers: Servers) -> None:
-        super().__init__(servers, servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex(), is_transient=True)
+        super().__init__(
+            servers, servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex(), is_transient=True, judge=_own_verdict
+        )
         self._histories: dict[str, History] = {}
         self._process = os.getpid()
 
@@ -266,6 +294,13 @@ class OwnReporter(Reporter):
         """Send the last report if that is quick. The child of a fork does not speak for its parent."""
         if os.getpid() == self._process:
             self.finish(_CLOSE_WITHIN)
+
+
+def _own_verdict(_service: str, _trial: Trial) -> Verdict:
+    """Return the verdict for a program that uses the ssl module of this process."""
+    from caserver.pki.post_quantum.library import has_mldsa  # noqa: PLC0415 - most clients never see a trial
+
+    return Verdict.ACCEPTS if has_mldsa() else Verdict.OLD_LIBRARY
 
 
 def _supplies(memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
@@ -295,4 +330,6 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         due_in=min(max(ceil(left), 0), DUE_MAX),
         serves_bundle=effect.serves_bundle,
         unchecked=effect.unchecked,
+        trial=state.verdict[0] if state.verdict else None,
+        verdict=state.verdict[1] if state.verdict else "",
     )

@@ -13,6 +13,7 @@ from typing import Any
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
+from caserver.cli.ca.consent import CONSENT, consent_query
 from caserver.cli.ca.follow import follow, holders_of, is_done
 from caserver.cli.ca.holders import with_short_ids
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
@@ -51,7 +52,8 @@ def _set_config(parsed: Parsed, environ: Mapping[str, str]) -> int:
     except ValueError as exc:
         raise CommandFailed(f"Error parsing config file: {exc}") from exc
     dry_run = parsed.switch(DRY_RUN.name)
-    answer = API(parsed, environ).call(_FAILURE, "PUT", _PLAN if dry_run else CONFIGURATION, body=body.encode())
+    path, query = _PLAN if dry_run else CONFIGURATION, consent_query(parsed)
+    answer = API(parsed, environ).call(_FAILURE, "PUT", path, query=query, body=body.encode())
     return _report(parsed, answer, "Configuration updated!", dry_run=dry_run)
 
 
@@ -68,7 +70,7 @@ def _update(parsed: Parsed, environ: Mapping[str, str]) -> int:
     present = api.get("Error querying CA configuration", CONFIGURATION)
     patch = _patch(settings, present) | ({FORCE: True} if parsed.switch(_FORCE_FLAG.name) else {})
     body = json.dumps(patch).encode()
-    query = {"cas": str(present.get("ModifyIndex", 0))}
+    query = {"cas": str(present.get("ModifyIndex", 0)), **consent_query(parsed)}
     if dry_run:
         answer = api.call(_FAILURE, "PUT", _PLAN, query={**query, "patch": "true"}, body=body)
     else:
@@ -183,7 +185,7 @@ def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, bo
 
 
 def _send(parsed: Parsed, environ: Mapping[str, str], verb: str, body: bytes | None = None) -> Answer:
-    query = {"plan": "true"} if parsed.switch(DRY_RUN.name) else {}
+    query = consent_query(parsed) | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
     if parsed.switch(_FORCE_FLAG.name):
         query["without-cross-signing"] = "true"
     if parsed.switch(_ALLOW_WITHDRAWN.name):
@@ -387,14 +389,14 @@ COMMANDS = (
         "secrets stay. If the file contains the ModifyIndex that `caserver config` printed, the change is refused when "
         "somebody else has changed the configuration since then.",
         example="caserver config replace -config-file=ca.json",
-        flags=api_flags(_FILE, _FORCE_FLAG, DRY_RUN, _FORMAT),
+        flags=api_flags(_FILE, _FORCE_FLAG, *CONSENT, DRY_RUN, _FORMAT),
         run=_set_config,
     ),
     Command(
         words="config plan",
         description="Show what `caserver config replace` would do. Nothing changes.",
         example="caserver config plan -config-file=ca.json",
-        flags=api_flags(_FILE, _FORCE_FLAG, _FORMAT),
+        flags=api_flags(_FILE, _FORCE_FLAG, *CONSENT, _FORMAT),
         run=_plan,
     ),
     Command(
@@ -406,7 +408,7 @@ COMMANDS = (
         "provider, and keeps the settings that all providers share. The change is refused if somebody else changes the "
         "configuration at the same time.",
         example="caserver config set LeafCertTTL=24h",
-        flags=api_flags(DRY_RUN, _FORCE_FLAG, _FORMAT),
+        flags=api_flags(DRY_RUN, _FORCE_FLAG, *CONSENT, _FORMAT),
         run=_update,
     ),
     Command(
@@ -457,7 +459,7 @@ COMMANDS = (
         description="Activate the former root again. The key of that root must be in the cluster or the HSM. So undo can "
         "reverse a move to Vault, but not a move away from Vault. Other settings stay. A second undo returns to the present root.",
         example="caserver rotate undo -dry-run",
-        flags=api_flags(DRY_RUN, _FORMAT),
+        flags=api_flags(DRY_RUN, *CONSENT, _FORMAT),
         run=partial(_change, verb="undo", done="Returned to the former root!"),
     ),
     Command(

@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.consent import CONSENT, consent_query
 from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
 from caserver.cli.lists import Listing, by_name, show_list
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, escaped, format_flag, show, table, warn
+from caserver.cli.style import is_released
 
 _FAILURE = "Error changing the service"
 _HEADINGS = ("Service", "Lifetime", "Granted Names")
+_DEFAULT = "default"  # as -key-type
 _FORMAT = format_flag("text", "json")
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = given_names(parsed) | ({"TTL": parsed.text("ttl")} if "ttl" in parsed.given else {})
+    if "key-type" in parsed.given:
+        if not (key_type := parsed.text("key-type")):  # perhaps an empty variable of a script
+            raise UsageError(f"-key-type has an empty value; for the type of all services, give -key-type={_DEFAULT}")
+        document["KeyType"] = "" if key_type == _DEFAULT else key_type
     path, body = _path(parsed), json.dumps(document).encode()
     if not document:
-        raise UsageError("give -dns, -ip or -ttl")
+        raise UsageError("give -dns, -ip or -ttl" if is_released() else "give -dns, -ip, -ttl or -key-type")
     result = API(parsed, environ).call(_FAILURE, "PUT", path, query=_plan(parsed), body=body).json()
     _report(parsed, result, f"{_table([result['Grant']])}\n")
 
@@ -60,22 +67,31 @@ def _path(parsed: Parsed) -> str:
 
 
 def _plan(parsed: Parsed) -> dict[str, str]:
-    return {"plan": "true"} if parsed.switch(DRY_RUN.name) else {}
+    return consent_query(parsed) | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
 
 
 def _report(parsed: Parsed, result: Any, heading: str = "") -> None:
-    ending = ["This is a dry run: nothing was changed."] if _plan(parsed) else []
+    ending = ["This is a dry run: nothing was changed."] if parsed.switch(DRY_RUN.name) else []
     show(parsed, result, lambda found: heading + "\n".join([*found["Effects"], *ending]))
     warn(result["Warnings"])
 
 
-def _table(grants: Iterable[Any]) -> str:
-    return table([_HEADINGS, *map(_row, grants)])
+def _table(grants: Sequence[Any]) -> str:
+    headings, rows = _columns(grants)
+    return table([headings, *rows])
+
+
+def _columns(grants: Sequence[Any]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
+    """Return headings and rows. The key type has a column only if a service has one."""
+    if not any("KeyType" in each for each in grants):
+        return _HEADINGS, [*map(_row, grants)]
+    return (*_HEADINGS, "Key Type"), [(*_row(each), each.get("KeyType", "LeafKeyType")) for each in grants]
 
 
 def _listing(document: Any) -> Listing:
     empty = "No service has names or a lifetime of its own. Grant them with: caserver services set SERVICE -dns=NAME"
-    return Listing(_HEADINGS, by_name(map(_row, document["Services"])), empty)
+    headings, rows = _columns(document["Services"])
+    return Listing(headings, by_name(rows), empty)
 
 
 def _row(grant: Any) -> tuple[str, ...]:
@@ -91,7 +107,7 @@ COMMANDS = (
         words="services set",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Grant names or a shorter lifetime to the leaves of a service. Fields without a flag stay as they are. "
+        description="Grant names, a shorter lifetime or a key type to the leaves of a service. Fields without a flag stay as they are. "
         "For the names of one machine, use `caserver hosts update`.",
         example="caserver services set db -dns=db.example.org -ttl=15m",
         flags=api_flags(
@@ -102,6 +118,13 @@ COMMANDS = (
                 placeholder="duration",
                 kind=Kind.DURATION,
             ),
+            Flag(
+                "key-type",
+                f"Keys of the leaves below an ML-DSA root: ec, mldsa-44, mldsa-65 or mldsa-87, or {_DEFAULT} for LeafKeyType.",
+                placeholder="type",
+                kind=Kind.WORD,
+            ),
+            *CONSENT,
             DRY_RUN,
             _FORMAT,
         ),
@@ -111,14 +134,14 @@ COMMANDS = (
         words="services unset",
         usage="[options] <service>",
         arguments=Kind.SERVICE,
-        description="Remove the granted names and lifetime of a service. The service still gets leaves.",
+        description="Remove the granted names, lifetime and key type of a service. The service still gets leaves.",
         example="caserver services unset db",
-        flags=api_flags(DRY_RUN, _FORMAT),
+        flags=api_flags(*CONSENT, DRY_RUN, _FORMAT),
         run=_delete,
     ),
     Command(
         words="services grants",
-        description="List the services that have DNS names or a lifetime of their own.",
+        description="List the services that have their own names, lifetime or key type.",
         flags=api_flags(_FORMAT),
         run=_list,
     ),

@@ -15,7 +15,8 @@ from caserver.client.client import Answer, ClientError
 from caserver.errors import InvalidConfig
 from caserver.former import keep_names
 from caserver.pki import bundle_list, diagnosis, effect_report
-from caserver.pki.certificates import load_certificate
+from caserver.pki.certificates import load_certificate, uses_mldsa
+from caserver.pki.post_quantum import trial
 from caserver.pki.spiffe import is_chosen
 
 DEV = "dev"  # the origin of every server that runs with -dev
@@ -76,6 +77,7 @@ class RootsAnswer(Struct, frozen=True, rename="pascal"):
     grants: str = ""  # changes with the grant of any service or host; empty if the CA has never had one
     bundles: str = ""  # changes with the partners and the keys of JWT-SVIDs; empty if the CA has never had any
     reports: str = ""  # changes if the server may have lost reports; empty if it takes none
+    trial: str = ""  # ID of the open trial of ML-DSA chains
 
     @property
     def active(self) -> Root:
@@ -86,6 +88,11 @@ class RootsAnswer(Struct, frozen=True, rename="pascal"):
     def signing(self) -> Signing:
         """Issuer and names of new leaves."""
         return Signing(self.active.signing_key_id, self.naming)
+
+    @property
+    def has_mldsa(self) -> bool:
+        """Whether new leaves have an ML-DSA signature. Only then can their keys be ML-DSA keys."""
+        return uses_mldsa(self.active.pem)
 
     @property
     def intermediates(self) -> tuple[str, ...]:
@@ -138,6 +145,7 @@ def read_roots(answer: Answer) -> RootsAnswer:
             grants=headers.get("X-Caserver-Grants", ""),
             bundles=headers.get(bundle_list.HEADER, ""),
             reports=headers.get(effect_report.HEADER, ""),
+            trial=headers.get(trial.HEADER, ""),
             returns={name: int(count) for name, count in (each.split("=") for each in returned)},
         )
     except (ValueError, TypeError, AttributeError, InvalidConfig) as exc:  # a missing header is None

@@ -287,7 +287,9 @@ def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
         foreign = (name for name, each in services.items() if not (each.used and each.used.is_listed))
         services |= {name: replace(services[name], used=None, waiting=None) for name in foreign}
     for leaf in event.leaves:
-        stamp = Stamp(event.asked.naming, event.revisions.get(leaf.service, ""))
+        # The client did not ask for the key type if it knew nothing of the ML-DSA root that has signed the leaf.
+        is_blind = answer is not None and answer.has_mldsa and answer.signing != event.asked
+        stamp = Stamp(event.asked.naming, "" if is_blind else event.revisions.get(leaf.service, ""))
         service = leaves.received(services[leaf.service], leaf, stamp, now)
         if answer is not None and answer.signing != event.asked:  # perhaps the former root has signed it
             service = leaves.following(service, answer.signing, answer.window, now)

@@ -37,6 +37,7 @@ from caserver.host.workload.settings import Workload
 from caserver.pki import peer_roots
 from caserver.pki.certificates import read_all
 from caserver.pki.effect_report import Obstacle
+from caserver.pki.post_quantum.trial import Trial, Verdict
 
 GRACE = 8.0  # seconds that a program may need to load its files, or to start
 _SOON = (0.25, 1.0)  # seconds until the first and the last repetition within that time
@@ -213,6 +214,15 @@ class Check:
             log.warning("the program has not loaded its identity", outdated=part)
 
     # -- in a worker thread
+
+    def verdict(self, trial: Trial) -> Verdict:
+        """Return whether the program would accept the chains of a trial."""
+        from caserver.client.post_quantum.programs import verdict_of_program  # noqa: PLC0415 - a trial is rare
+
+        if (given := self._given) is None:
+            return Verdict.NO_HANDSHAKE
+        shake = partial(self._probe.shake, _server_name(given.leaf, self._workload), waits=True)
+        return verdict_of_program(shake, trial, given.leaf.spiffe_id)
 
     def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
         """Return the chain that the program serves, and whether it has exactly the given roots.

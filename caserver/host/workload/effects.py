@@ -30,6 +30,7 @@ from caserver.host.workload.settings import Workload
 from caserver.host.workload.sockets import Sockets
 from caserver.host.workload.streams import Stream
 from caserver.pki.effect_report import Obstacle
+from caserver.pki.post_quantum.trial import Trial, Verdict
 
 if TYPE_CHECKING:
     from caserver.host.workload.check import Check, Prober
@@ -98,6 +99,11 @@ class Effects:
     def has_failed(self, service: str) -> bool:
         """Return whether something on this host keeps the newest identity from a service."""
         return is_failure(self._effects.get(service, Effect()).obstacle)
+
+    def verdict(self, service: str, trial: Trial) -> Verdict:
+        """Return whether the program of a service would accept the chains of a trial. Another thread calls this."""
+        checks = (check for each, (check, _) in self._checks.copy().items() if each.service == service)
+        return next((check.verdict(trial) for check in checks), Verdict.NO_CHECK)
 
     async def run(self, publish: Callable[[int, Mapping[str, Effect]], object]) -> None:
         """Call ``publish`` with the version of the identities and the effects after each change, until cancelled."""

@@ -468,6 +468,7 @@ class Agent:
             only_last=once,
             is_transient=settings.ephemeral and not once,
             before=self._reporter if self._feed else None,
+            judge=None if once else self._effects.verdict,
         )
         renew = once or (settings.ephemeral and self._feed is None)  # a former process may have released its leaves
         renew = renew or any(each in access.inherited for each in leaf_hashes(start_with))

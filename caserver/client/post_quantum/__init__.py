@@ -1,0 +1,1 @@
+"""The part of a holder in a trial of ML-DSA chains. It is loaded only when the servers ask for one."""
