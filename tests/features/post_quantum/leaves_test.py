@@ -1,5 +1,7 @@
 """The key types of leaves, and the way back to a classical root."""
 
+from datetime import timedelta
+
 import pytest
 import pytest_asyncio
 from cryptography import x509
@@ -8,10 +10,11 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from caserver.common.key_types import MLDSA_KEYS
 from caserver.pki.certificates import uses_mldsa
 from caserver.pki.keys import key_info
+from caserver.server.authority.rotation.former_roots import configuration_with
 from tests.contract.acl_world import MASTER, get, put
 from tests.contract.revoking import read
 from tests.features.post_quantum.rig import CA, EC, MLDSA, able_fleet, configure, key_of, to_mldsa, with_trial
-from tests.testkit.rigs.nodes import split_chain
+from tests.testkit.rigs.nodes import operator_root, split_chain
 
 P256 = ("ec", 256)
 
@@ -179,3 +182,16 @@ async def test_no_csr_for_a_company_has_an_mldsa_key(fleet):
 async def test_a_new_cluster_can_begin_with_mldsa():
     async with able_fleet(config=MLDSA | {"LeafKeyType": "mldsa-65"}) as fleet:
         assert key_of(fleet.state.active_root.pem) == await cached(fleet) == ("mldsa", 65)
+
+
+async def test_a_return_to_an_own_root_ends_the_setting_so_that_a_distrust_needs_no_trial(fleet):
+    """``undo`` leads there if the own root was in a device, and the next root was an ML-DSA root."""
+    start = fleet.world.clock.now() - timedelta(days=1)
+    read(await configure(fleet, operator_root("ec-384", trust_domain=fleet.state.trust_domain, start=start)))
+    own, keys = fleet.state.active_root, fleet.world.hop.servers["n1"].authority._keys
+    read(await put(fleet.world, f"{CA}/rotate"))
+    await to_mldsa(fleet)
+
+    wanted = configuration_with(own, keys.configuration(fleet.state.configuration.stored), keys)
+
+    assert (wanted.custody.own, wanted.effective.private_key_type, wanted.given["PrivateKeyBits"]) == (True, "ec", 256)

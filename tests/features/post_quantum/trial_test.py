@@ -7,7 +7,7 @@ from cryptography import x509
 from caserver.pki.certificates import is_issued_by, load_certificate, read_all, uri_sans
 from caserver.server.internode.releases import Release
 from caserver.server.state.stored.commands import SetTrial
-from tests.contract.acl_world import get, put, stored_by
+from tests.contract.acl_world import MASTER, get, put, stored_by
 from tests.contract.revoking import read
 from tests.features.post_quantum.rig import CA, EC, MLDSA, NEW, OLD, able_fleet, configure, key_of, to_mldsa, with_trial
 from tests.testkit.rigs.nodes import operator_root
@@ -285,3 +285,37 @@ async def test_a_wrong_setting_is_refused_with_its_remedy(fleet, settings, text)
 
     assert (answer.status, trials(fleet)) == (400, 0)
     assert text in answer.text
+
+
+@pytest.mark.parametrize(("verdict", "kind"), [("Refuses", "Refusing"), ("", "Unchecked")])
+async def test_every_process_of_a_holder_counts(fleet, verdict, kind):
+    first = await fleet.reporting(await fleet.token(), is_transient=True)
+    second = await fleet.sibling(first, "b")
+    second.id, second.is_running = "second", bool(verdict)
+
+    trial = read(await configure(fleet, MLDSA, "plan", {"second": verdict}))["Trial"]
+
+    assert (trial["Accepting"], [each["Service"] for each in trial[kind]]) == ([], ["web"])
+
+
+async def test_holders_that_the_servers_have_forgotten_are_not_taken_for_accepting(fleet):
+    (await fleet.agent("web-1")).is_running = False
+    await get(fleet.world, "/v1/agent/connect/ca/leaf/db")
+    fleet.restart_servers()
+
+    trial = read(await configure(fleet, MLDSA, "plan"))["Trial"]
+
+    assert (trial["Accepting"], [each["Service"] for each in trial["Unchecked"]]) == ([], ["web", "(unknown)"])
+
+
+async def test_a_second_trial_does_not_replace_the_open_one(fleet):
+    await fleet.agent("web-1")
+    seen = []
+
+    async def ask_again():
+        body = b'{"Config": {"PrivateKeyType": "mldsa", "PrivateKeyBits": 44}}'
+        seen.append((await fleet.world.fetch("PATCH", f"{CA}/configuration", {"X-Consul-Token": MASTER}, body)).status)
+
+    read(await configure(fleet, MLDSA, meanwhile=ask_again))
+
+    assert (seen, fleet.state.active_root.key_bits) == ([409], 65)
