@@ -74,20 +74,24 @@ need_build_tools() { # PYTHON
     fi
 }
 
-pip_install() { # ARGUMENTS OF PIP INSTALL...
+pip_install() { # ENVIRONMENT, ARGUMENTS OF PIP INSTALL...
     # Build isolation would download build tools without checking their hashes.
-    .venv/bin/python -m pip --quiet --quiet --disable-pip-version-check --no-input install \
-        --no-build-isolation --use-pep517 "$@"
+    "$1/bin/python" -m pip --quiet --quiet --disable-pip-version-check --no-input install \
+        --no-build-isolation --use-pep517 "${@:2}"
+}
+
+fill_venv() { # PYTHON ENVIRONMENT
+    rm -rf "$2"
+    "$1" -m venv "$2"
+    pip_install "$2" --require-hashes -r requirements-build.lock
+    pip_install "$2" --require-hashes -r requirements.lock
+    pip_install "$2" --no-deps --editable .
 }
 
 make_venv() { # PYTHON
     need_build_tools "$1"
     say "creating .venv (takes about half a minute; repeated when requirements.lock changes)"
-    rm -rf .venv
-    "$1" -m venv .venv
-    pip_install --require-hashes -r requirements-build.lock
-    pip_install --require-hashes -r requirements.lock
-    pip_install --no-deps --editable .
+    fill_venv "$1" .venv
 }
 
 ensure_venv() {
@@ -104,7 +108,7 @@ ensure_venv() {
     fi
     if [ "${runtime_only:-no}" = no ] && [ "$(cat .venv/stamp-test 2>/dev/null)" != "$tools" ]; then
         say "adding the packages of requirements-test.lock to .venv"
-        pip_install --require-hashes -r requirements-test.lock
+        pip_install .venv --require-hashes -r requirements-test.lock
         printf '%s\n' "$tools" >.venv/stamp-test
     fi
     exec 9<&-

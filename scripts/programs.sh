@@ -70,6 +70,7 @@ find_missing() { # sets missing_packages, and advice with a line for each way to
         read -r program folder packages <<<"$entry"
         is_present "$program" || lines+=("micromamba create -q -y -p $cache/$folder -c conda-forge $packages")
     done
+    [ -x .venv/new-openssl/bin/nginx ] || lines+=("$PWD/scripts/new-openssl")
     advice=
     if [ ${#lines[@]} -ne 0 ]; then
         advice=$(echo "Some tests need programs that are missing. To get them:" && printf '    %s\n' "${lines[@]}")
@@ -97,6 +98,7 @@ get_missing() { # RETRY: with "no", an attempt that has failed is not repeated f
             micromamba create -q -y -p "$cache/${words[1]}" -c conda-forge "${words[@]:2}" >&2 || true
         fi
     done
+    [ -x .venv/new-openssl/bin/nginx ] || scripts/new-openssl >&2 || true
     find_missing
     { mkdir -p "$cache" && printf '%s\n' "$advice" >"$failed"; } || true
 }

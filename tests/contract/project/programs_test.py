@@ -36,6 +36,7 @@ case $8 in kubernetes-*) name=kube-apiserver ;; *) name=${{8%=*}} ;; esac
 [ -z "$OFFLINE" ] && new=$5/bin/$name && {NEW_PROGRAM}""",
     "scripts/consul": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/consul/usr/bin/consul && {NEW_PROGRAM}',
     "scripts/opencryptoki": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/opencryptoki/usr/sbin/pkcsslotd && {NEW_PROGRAM}',
+    "scripts/new-openssl": f'[ -z "$OFFLINE" ] && new=$HOME/.venv/new-openssl/bin/nginx && {NEW_PROGRAM}',
     "scripts/environment.sh": 'set -euo pipefail; cd "$HOME"; source scripts/packages.sh',
 }
 
@@ -158,7 +159,7 @@ def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> N
 def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
     advice, calls = machine.test("all", OFFLINE="yes")
 
-    assert len(advice.splitlines()) == 6
+    assert len(advice.splitlines()) == 7
     assert machine.test("all", OFFLINE="yes") == (advice, [])
     assert machine.test("all", "--fail-on-skip", OFFLINE="yes") == (advice, calls)
     os.utime(machine.home / ".cache/caserver/missing-programs", (0, 0))

@@ -9,7 +9,15 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import IO, Any, Self
 
-from tests.testkit.processes.cluster import HELD_FOR, RAFT_MULTIPLIER, Cluster, Node, agent_command, free_ports
+from tests.testkit.processes.cluster import (
+    HELD_FOR,
+    RAFT_MULTIPLIER,
+    Cluster,
+    Node,
+    agent_command,
+    dies_with_us,
+    free_ports,
+)
 from tests.testkit.processes.installed import Terminal
 
 COMMAND_WITHIN = 240.0  # seconds; a revocation waits for the hosts
@@ -35,11 +43,15 @@ class Region(Cluster):
         prefix: Callable[[str], list[str]] = lambda _: [],
         environ: Mapping[str, str] | None = None,
         tell: Callable[[str], None] = lambda _: None,
+        program: Path | None = None,
     ) -> None:
-        """``prefix`` returns the command that runs a server at an address. ``environ`` is for servers and shell."""
+        """``prefix`` returns the command that runs a server at an address. ``environ`` is for servers and shell.
+
+        ``program`` is an installed caserver that the servers run.
+        """
         super().__init__(directory, ())
         self._prefix, self._environ = prefix, dict(environ or {})
-        self._tell = tell
+        self._tell, self._program = tell, program
         self._ports = free_ports(4)
         self.shell = Terminal(directory, self._environ, print, lambda line: tell(line.replace(_PREPARED, "")))
         self.folder = self.shell.home / "cluster"
@@ -107,7 +119,8 @@ class Region(Cluster):
         self.wait_ready()
 
     def command(self, node: Node) -> list[str]:
-        return [*node.prefix, *agent_command("agent", f"-config-file={self._machine(node)}/agent.hcl")]
+        words = ("agent", f"-config-file={self._machine(node)}/agent.hcl")
+        return [*node.prefix, *(dies_with_us([str(self._program), *words]) if self._program else agent_command(*words))]
 
     def _spawn(self, node: Node, log: IO[bytes]) -> Any:
         process = super()._spawn(node, log)

@@ -17,7 +17,11 @@ from tests.testkit.processes.cluster import ENDS_WITHIN, READY_WITHIN, ROOT, WIT
 class WorkloadAgent:
     """The process, its log and its messages to the service manager. As a context manager it ends the process."""
 
-    def __init__(self, directory: Path, *arguments: str, environ: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, directory: Path, *arguments: str, environ: Mapping[str, str] | None = None, program: Path | None = None
+    ) -> None:
+        """``program`` is an installed caserver that runs instead."""
+        self._command = [str(program)] if program else agent_command()
         self.arguments = arguments
         self._environ = {**os.environ, **WITHOUT_RICH, **(environ or {})}
         self.log_file = directory / "workload.log"
@@ -51,7 +55,7 @@ class WorkloadAgent:
         """Start the process, and wait until it is ready."""
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
-                dies_with_us(agent_command("workload", *self.arguments)),
+                dies_with_us([*self._command, "workload", *self.arguments]),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,

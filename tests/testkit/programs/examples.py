@@ -185,10 +185,10 @@ class Machine:
         file.write_text(_JOINING.format(self.directory) + "".join(blocks))
         return file
 
-    def agent(self, configuration: Path, **variables: str) -> WorkloadAgent:
+    def agent(self, configuration: Path, program: Path | None = None, **variables: str) -> WorkloadAgent:
         """Return the workload agent of this machine, which is not started yet."""
         environ = {"PATH": f"{self.directory}/bin:{os.environ['PATH']}", **variables}
-        return WorkloadAgent(self.directory, f"-config-file={configuration}", environ=environ)
+        return WorkloadAgent(self.directory, f"-config-file={configuration}", environ=environ, program=program)
 
     def log(self, program: str) -> str:
         return (self.directory / f"{program}.log").read_text(errors="replace")

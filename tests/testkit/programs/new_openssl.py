@@ -1,0 +1,15 @@
+"""Programs on an OpenSSL with ML-DSA, from ``scripts/new-openssl``. ``PYTHON`` and ``CASERVER`` run this checkout.
+
+That Python has the packages of ``requirements.lock``, but no pytest. Give ``CASERVER`` to a ``Node``, a ``Region`` or a
+``WorkloadAgent`` as its ``program``.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.testkit.processes.cluster import ROOT
+
+PYTHON, CASERVER, NGINX = (ROOT / ".venv/new-openssl/bin" / each for each in ("python", "caserver", "nginx"))
+
+needs_new_openssl = pytest.mark.skipif(not NGINX.exists(), reason="needs the programs of scripts/new-openssl")
