@@ -6,6 +6,7 @@ import contextlib
 import socket
 import ssl
 import struct
+from collections.abc import Callable
 
 from msgspec import Struct
 
@@ -81,10 +82,10 @@ class Probe:
         with connection:
             error, is_closed = None, False
             try:
-                connection.do_handshake()
+                _despite_stale_error(connection.do_handshake)
                 connection.settimeout(_REFUSAL_WAIT)
                 with contextlib.suppress(TimeoutError):  # the server waits for our request
-                    is_closed = waits and not connection.recv(1)
+                    is_closed = waits and not _despite_stale_error(lambda: connection.recv(1))
             except OSError as exc:
                 error = exc
             found = Handshake(presented_chain(connection), b"".join(requests), error, is_closed)
@@ -92,6 +93,20 @@ class Probe:
                 with contextlib.suppress(OSError, ValueError):
                     connection.unwrap()  # servers log a connection that just breaks off
             return found
+
+
+def _despite_stale_error(step: Callable[[], object]) -> object:
+    """Take a step of a connection, and repeat it after an error that does not concern the connection.
+
+    An OpenSSL without ML-DSA sends such a chain, but notes that it cannot read the key in it. Python raises this note when it
+    next waits for the server, which would look like a refusal.
+    """
+    try:
+        return step()
+    except ssl.SSLError as exc:
+        if getattr(exc, "library", "") != "EVP":
+            raise
+    return step()
 
 
 def _has_mldsa(chain_pem: str) -> bool:

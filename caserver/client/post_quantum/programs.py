@@ -73,11 +73,11 @@ def _shaken(shake: Shake, leaf: TrialLeaf) -> Handshake:
 
 
 def _answer(handshake: Handshake) -> str:
-    """Return the alert of a program; empty if it has let the connection stand. OSError after a timeout."""
+    """Return the alert of a program; empty if it has let the connection stand. OSError after a timeout or our own error."""
     if handshake.has_hung_up:
         return _HUNG_UP
     if handshake.error is None:
         return ""
-    if isinstance(handshake.error, ssl.SSLError):
-        return str(handshake.error.reason)
+    if isinstance(handshake.error, ssl.SSLError) and "ALERT" in (reason := str(handshake.error.reason)):
+        return reason
     raise handshake.error

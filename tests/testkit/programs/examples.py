@@ -43,6 +43,7 @@ ANY_SERVICE = {
     "use_identity_as_username true": "allow_anonymous true",
     "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME": "#",
 }
+JAVA_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx128m")
 ENDS_WITHIN = 20.0  # seconds that a program may take to stop
 LOG_TAIL = 30  # lines shown of each program when something fails
 # No systemd runs here, so this sends the signal that Debian's unit sends. A restart is the work of ``units.py``.
@@ -201,11 +202,11 @@ class Machine:
         )
 
 
-def run_nginx(machine: Machine) -> None:
+def run_nginx(machine: Machine, program: str | Path = "nginx") -> None:
     """Start nginx with the files in ``conf.d``, and wait until it has read them."""
     file = machine.directory / "nginx.conf"
     file.write_text(NGINX.format(directory=machine.directory))
-    machine.run_unit("nginx", "HUP", "nginx", "-c", file, "-g", "daemon off;")
+    machine.run_unit("nginx", "HUP", program, "-c", file, "-g", "daemon off;")
     wait_for("nginx", lambda: (machine.directory / "nginx.pid").exists() or None)
 
 
@@ -228,6 +229,12 @@ def run_go(machine: Machine) -> None:
     program = machine.directory / "bin" / "payments"
     subprocess.run(["go", "build", "-o", program, machine.example("go/payments.go")], check=True)
     machine.run("payments", program)
+
+
+def run_java(machine: Machine, service: str, port: int, backend: int) -> None:
+    """Start a proxy in Java that takes mutual TLS, with the newest files of a service."""
+    source = ROOT / "tests/testkit/trials/fortnight/Peer.java"
+    machine.run("java", "java", *JAVA_OPTIONS, source, "server", machine.files(service), str(port), str(backend))
 
 
 def run_envoy(machine: Machine) -> None:

@@ -29,6 +29,7 @@ from tests.testkit.programs.examples import (
     ANY_SERVICE,
     ENVOY,
     EXAMPLES,
+    JAVA_OPTIONS,
     Machine,
     application,
     run_envoy,
@@ -44,7 +45,6 @@ SERVERS = {"nginx": 8443, "Envoy": 8446, "Go": 8445, "Java": 8447}  # ports of a
 CLIENTS = {"nginx": 9001, "Envoy": 9000, "Go": 8445, "Java": 8447}
 TURN = 10  # seconds between the offsets of two members of etcd
 _HERE = Path(__file__).parent
-_JAVA = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx128m")
 _NAME = "{service}.mesh.internal"
 
 
@@ -84,7 +84,7 @@ class Site:
             node.extra, node.prefix = [f"-https-port={ports[0]}"], prefix(self._variables)
         cluster.start()
         subprocess.run(
-            ["javac", *(f"-J{each}" for each in _JAVA), "-d", self._directory, _HERE / "Peer.java"], check=True
+            ["javac", *(f"-J{each}" for each in JAVA_OPTIONS), "-d", self._directory, _HERE / "Peer.java"], check=True
         )
         cluster.wait_ready()
         first = cluster.nodes[0]
@@ -137,7 +137,7 @@ class Site:
 
     def _run_java(self, machine: Machine, role: str, service: str, target: int) -> None:
         words = role, machine.files(service), str(machine.port(SERVERS["Java"])), str(target)
-        machine.run("java", "java", *_JAVA, "-cp", self._directory, "Peer", *words)
+        machine.run("java", "java", *JAVA_OPTIONS, "-cp", self._directory, "Peer", *words)
 
     def _start_units(self, members: int) -> dict[str, units.Unit]:
         spread, hosts = f'"{members * TURN if members > 1 else 1}s"', list[Machine]()
