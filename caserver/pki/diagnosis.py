@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from ipaddress import ip_address
@@ -35,6 +35,7 @@ from caserver.pki.granted_names import by_kind, host_names
 from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
+from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.sizes import is_full
 from caserver.pki.spiffe import ServiceID, is_chosen, parse_service_uri
 
@@ -215,6 +216,13 @@ def check_certificate(
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
 
 
+def has_mldsa_key(pem: str) -> bool:
+    """Return whether the first certificate of a text has an ML-DSA key; False if it is unreadable."""
+    with suppress(ValueError, InvalidConfig):
+        return any(name_of_key(public_key_der(load_certificate(each))) for each in certificates(pem)[:1])
+    return False
+
+
 def _is_ca(certificate: x509.Certificate) -> bool:
     constraints = extension(certificate, x509.BasicConstraints)
     return constraints is not None and constraints.ca
@@ -330,8 +338,12 @@ def check_csr(
     domains: tuple[str, ...] = (),
     granted: Mapping[str, Sequence[str]] | None = None,
     key: Secret | None = None,
+    key_type_of: Callable[[str], str] = lambda _: "",
 ) -> list[Check]:
-    """Check a CSR as the CA does before it signs. ``granted`` has further names and addresses, by service."""
+    """Check a CSR as the CA does before it signs. ``granted`` has further names and addresses, by service.
+
+    ``key_type_of`` returns the parameter set of ML-DSA that the leaves of a service may have.
+    """
     try:
         named = read_csr(pem, trust_domain=trust_domain, datacenter=datacenter)
         service = named.service_id.service
@@ -345,6 +357,11 @@ def check_csr(
             f'-nodes -keyout web.key -out web.csr -subj / -addext "subjectAltName=critical,URI:{uri}"'
         )
         return [Check("CSR", exc.detail, remedy)]
+    if (name := name_of_key(public_key)) not in {"", allowed := key_type_of(service)}:
+        problem = f"the key of the CSR is {name}, but leaves of {service} have {allowed or 'no ML-DSA'} keys"
+        return [
+            Check("CSR", problem, f"create it again with an {allowed or 'EC'} key, or see: caserver help post-quantum")
+        ]
     checks = [Check("CSR", f"the CA can sign it for the service {service}"), *check_service_names([service])]
     return checks if key is None else [*checks, _check_key(public_key, key)]
 

@@ -5,26 +5,49 @@ from __future__ import annotations
 import ssl
 
 from caserver.common.text.fields import Secret
-from caserver.pki.tls import client_context, server_context
+from caserver.pki.tls import client_context, server_context, server_hellos
 
 _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL; the ssl module has no name for it
 _MAX_ROUNDS = 16  # a TLS 1.3 handshake needs three
 _PING = b"\x00"
+_SESSION_ID_AT = 38  # in a ServerHello (RFC 8446 4.1.3), after header, version and random
+_BEFORE_EXTENSIONS = 5  # bytes after the session ID: cipher suite, compression, and the length of the extensions
+_KEY_SHARE = 51  # an extension; it begins with the group
 
 
 def handshake_failure(chain: str, key: Secret, bundle: tuple[str, ...]) -> str | None:
     """Return why a handshake fails in which both sides have this chain and trust this bundle. Times are not checked."""
     try:
-        server = server_context(chain, key, ca_pems=bundle)
-        client = client_context(chain, key, ca_pems=bundle)
-        for context in (server, client):
-            context.verify_flags |= ssl.VerifyFlags(_NO_CHECK_TIME)
-        _shake_hands(server, client)
+        _shake_hands(*_contexts(chain, key, bundle))
     except ssl.SSLCertVerificationError as exc:
         return f"the TLS handshake failed: {exc.verify_message}"
     except (ssl.SSLError, ValueError) as exc:
         return f"the TLS handshake failed: {getattr(exc, 'reason', None) or exc}"
     return None
+
+
+def negotiated_group(chain: str, key: Secret, bundle: tuple[str, ...]) -> int | None:
+    """Return the NamedGroup of the key exchange in such a handshake; None if it fails."""
+    try:
+        server, client = _contexts(chain, key, bundle)
+        hellos = server_hellos(client)
+        _shake_hands(server, client)
+    except (ssl.SSLError, ValueError):
+        return None
+    hello = hellos[-1]  # an earlier one asks for another key share
+    at = _SESSION_ID_AT + 1 + hello[_SESSION_ID_AT] + _BEFORE_EXTENSIONS
+    while at < len(hello):
+        if int.from_bytes(hello[at : at + 2]) == _KEY_SHARE:
+            return int.from_bytes(hello[at + 4 : at + 6])
+        at += 4 + int.from_bytes(hello[at + 2 : at + 4])
+    return None
+
+
+def _contexts(chain: str, key: Secret, bundle: tuple[str, ...]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    contexts = server_context(chain, key, ca_pems=bundle), client_context(chain, key, ca_pems=bundle)
+    for each in contexts:
+        each.verify_flags |= ssl.VerifyFlags(_NO_CHECK_TIME)
+    return contexts
 
 
 class _Side:

@@ -18,7 +18,7 @@ from caserver.common.text.fields import Secret
 TLS13 = ssl.TLSVersion.TLSv1_3
 TLS12 = ssl.TLSVersion.TLSv1_2
 _TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # forward secrecy and authenticated encryption only
-_CERTIFICATE_REQUEST = (22, 13)  # content type and handshake type
+_SERVER_HELLO, _CERTIFICATE_REQUEST = (22, 2), (22, 13)  # content type and handshake type
 
 
 def server_context(
@@ -212,10 +212,19 @@ def presented_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
 
 def certificate_requests(context: ssl.SSLContext) -> list[bytes]:
     """Return a list that receives the message CertificateRequest of each later handshake of a client."""
+    return _messages(context, _CERTIFICATE_REQUEST)
+
+
+def server_hellos(context: ssl.SSLContext) -> list[bytes]:
+    """Like ``certificate_requests``, for the message ServerHello. A context has only one such list."""
+    return _messages(context, _SERVER_HELLO)
+
+
+def _messages(context: ssl.SSLContext, wanted: tuple[int, int]) -> list[bytes]:
     found: list[bytes] = []
 
     def note(_connection: object, _direction: str, _version: int, content: int, kind: int, data: bytes) -> None:
-        if (content, kind) == _CERTIFICATE_REQUEST:
+        if (content, kind) == wanted:
             found.append(data)
 
     context._msg_callback = note  # type: ignore[attr-defined]  # noqa: SLF001 - Python has no public way

@@ -13,7 +13,7 @@ from typing import Any
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
-from caserver.cli.ca.consent import CONSENT, consent_query
+from caserver.cli.ca.consent import CONSENT, Waiting, consent_query
 from caserver.cli.ca.follow import follow, holders_of, is_done
 from caserver.cli.ca.holders import with_short_ids
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
@@ -53,7 +53,10 @@ def _set_config(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise CommandFailed(f"Error parsing config file: {exc}") from exc
     dry_run = parsed.switch(DRY_RUN.name)
     path, query = _PLAN if dry_run else CONFIGURATION, consent_query(parsed)
-    answer = API(parsed, environ).call(_FAILURE, "PUT", path, query=query, body=body.encode())
+    waiting = Waiting(parsed, body)
+    api = API(parsed, environ, read_timeout=waiting.read_timeout)
+    with waiting.notice():
+        answer = api.call(_FAILURE, "PUT", path, query=query, body=body.encode())
     return _report(parsed, answer, "Configuration updated!", dry_run=dry_run)
 
 
@@ -66,15 +69,17 @@ def _update(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise UsageError("name a setting: caserver connect ca update LeafCertTTL=24h")
     _require_settings(parsed.arguments)
     settings = [*map(_setting, parsed.arguments)]
-    api, dry_run = API(parsed, environ), parsed.switch(DRY_RUN.name)
+    waiting = Waiting(parsed, " ".join(parsed.arguments))
+    api, dry_run = API(parsed, environ, read_timeout=waiting.read_timeout), parsed.switch(DRY_RUN.name)
     present = api.get("Error querying CA configuration", CONFIGURATION)
     patch = _patch(settings, present) | ({FORCE: True} if parsed.switch(_FORCE_FLAG.name) else {})
     body = json.dumps(patch).encode()
     query = {"cas": str(present.get("ModifyIndex", 0)), **consent_query(parsed)}
-    if dry_run:
-        answer = api.call(_FAILURE, "PUT", _PLAN, query={**query, "patch": "true"}, body=body)
-    else:
-        answer = api.call(_FAILURE, "PATCH", CONFIGURATION, query=query, body=body)
+    with waiting.notice():
+        if dry_run:
+            answer = api.call(_FAILURE, "PUT", _PLAN, query={**query, "patch": "true"}, body=body)
+        else:
+            answer = api.call(_FAILURE, "PATCH", CONFIGURATION, query=query, body=body)
     return _report(parsed, answer, "Configuration updated!", dry_run=dry_run)
 
 
@@ -192,7 +197,10 @@ def _send(parsed: Parsed, environ: Mapping[str, str], verb: str, body: bytes | N
         query[_ALLOW_WITHDRAWN.name] = "true"
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
-    return API(parsed, environ).call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
+    waiting = Waiting(parsed)
+    api = API(parsed, environ, read_timeout=waiting.read_timeout)
+    with waiting.notice():
+        return api.call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
 
 
 def _require_settings(words: Sequence[str]) -> None:

@@ -18,9 +18,11 @@ from caserver.cli.output import server_now
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse, ca_health
+from caserver.client.algorithm_health import check_key_exchange, check_signatures
 from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation
 from caserver.client.refusals import is_unknown_token
 from caserver.pki.checks import Check, check_clock, check_service_names
+from caserver.pki.post_quantum.parameters import MLDSA
 
 if TYPE_CHECKING:
     from caserver.pki.diagnosis import TrustBundle
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 _REPORTS = "the reports of workload agents"
 _REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
+ALGORITHMS = "/v1/connect/ca/algorithms"
 TOO_OLD, NO_ACL_READ = "a server runs release 0.3.0 or older", "the token lacks acl:read"
 
 
@@ -74,10 +77,29 @@ class Checkup:
             return bundle
         return replace(bundle, cluster_id=str(self.roots.json()["Roots"][0].get("ExternalTrustDomain", "")))
 
-    def check_all(self) -> list[Check]:
-        """Return the checks of the whole CA."""
+    @property
+    def has_mldsa_root(self) -> bool:
+        """Whether the trust bundle has an ML-DSA root, active or not."""
+        return any(each.get("PrivateKeyType") == MLDSA for each in self.roots.json()["Roots"])
+
+    def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
+        """Return the checks of the whole CA. The key exchange is never a fault, and costs a request to each server."""
         cluster = self._check_cluster()
-        return [self.clock, self._check_chains(), *cluster]
+        return [
+            self.clock,
+            self._check_chains(),
+            *cluster,
+            *self._check_algorithms(with_key_exchange=with_key_exchange),
+        ]
+
+    def _check_algorithms(self, *, with_key_exchange: bool) -> list[Check]:
+        if self.refusal or not (with_key_exchange or self.has_mldsa_root):
+            return []
+        found = self._optional(ALGORITHMS, stale="")
+        return [
+            *([check_key_exchange(found)] if with_key_exchange else ()),
+            *(check_signatures(found) if self.has_mldsa_root else ()),
+        ]
 
     def _check_chains(self) -> Check:
         """Take the server's check of the chains. If the server is too old or refuses, run the same check here, which is slow."""

@@ -1,9 +1,18 @@
-"""The flags by which an operator lets a change to ML-DSA go on in spite of its trial."""
+"""The trial of a change to ML-DSA: the notice while it runs, and the flags that let the change go on in spite of it."""
 
 from __future__ import annotations
 
-from caserver.cli.flags import Flag, Kind, Parsed, Takes
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from caserver.cli import progress
+from caserver.cli.flags import Flag, Kind, Parsed, Takes
+from caserver.pki.post_quantum.parameters import MLDSA
+
+_NAMES_MLDSA = re.compile(rf'["=]{MLDSA}\b')
+_TIMEOUT = 150  # seconds; a new leader begins the trial again, so the usual 60 s could end before the change is made
 _REFUSAL = Flag(
     "allow-refusal",
     "Change to ML-DSA although these services have refused the trial, and will break. Separate them with commas.",
@@ -23,3 +32,20 @@ def consent_query(parsed: Parsed) -> dict[str, str]:
     return ({_REFUSAL.name: names} if names else {}) | (
         {_UNCHECKED.name: "true"} if parsed.switch(_UNCHECKED.name) else {}
     )
+
+
+class Waiting:
+    """The wait for a request that may run a trial."""
+
+    def __init__(self, parsed: Parsed, values: str = "") -> None:
+        """``values`` are the settings of the request, as any text."""
+        self._may_try = bool(_NAMES_MLDSA.search(values) or consent_query(parsed))
+        self.read_timeout = _TIMEOUT if self._may_try else 0  # for ``API``
+
+    @contextmanager
+    def notice(self) -> Iterator[None]:
+        """Tell a user at a terminal why the request takes long. The notice is erased afterwards."""
+        with progress.shown_on(sys.stderr):
+            if self._may_try:
+                progress.update("Waiting for the trial of ML-DSA chains, which takes up to 45 s ...", line="")
+            yield

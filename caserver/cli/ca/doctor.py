@@ -5,10 +5,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.checkup import Checkup, label
+from caserver.cli.ca.checkup import ALGORITHMS, Checkup, label
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.ca.notices import health_document
@@ -19,9 +20,10 @@ from caserver.cli.style import is_released
 from caserver.common.net.host_port import PORT_MAX
 from caserver.common.text.fields import Secret
 from caserver.pki.checks import Check, as_documents
+from caserver.pki.post_quantum.parameters import CLASSICAL, LEAF_KEY_CHOICES, LEAF_KEY_TYPES, NEWER_LIBRARY, SETS
 
 if TYPE_CHECKING:
-    from caserver.client.probe import Probe
+    from caserver.client.probe import Handshake, Probe
     from caserver.pki.diagnosis import TrustBundle
 
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
@@ -37,7 +39,7 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
     if checkup.roots.json()["Roots"] and any(map(parsed.text, _SUBJECTS)):
         return _report(parsed, [checkup.clock, *_check_subject(parsed, key, api, checkup)], checkup.now)
-    return _report(parsed, checkup.check_all(), checkup.now)
+    return _report(parsed, checkup.check_all(with_key_exchange=not is_released()), checkup.now)
 
 
 def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checkup) -> list[Check]:
@@ -45,17 +47,34 @@ def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     from caserver.pki import diagnosis  # noqa: PLC0415 - loads the certificate library, which is slow
 
     headers, bundle, now = checkup.roots.headers, checkup.bundle(), checkup.now
+    if parsed.text("trial"):
+        return [_check_trial(parsed, api)]
     if parsed.text("tls"):
-        return _check_service(parsed, key, _with_distrusted(api, bundle), now)
+        return _check_service(parsed, key, _with_distrusted(api, bundle), now, has_mldsa_root=checkup.has_mldsa_root)
     if parsed.text("cert"):
         return diagnosis.check_certificate(_read(parsed, "cert"), _with_distrusted(api, bundle), now, key=key)
     datacenter = api.get("Error reading the datacenter", "/v1/connect/ca/status")["Datacenter"]
     csr, domain = _read(parsed, "csr"), bundle.trust_domain
     domains = tuple(filter(None, headers.get("X-Caserver-Leaf-Domains", "").split(",")))
     granted = _granted_names(api) if "X-Caserver-Grants" in headers else {}
+    types = api.get("Error reading the key types", ALGORITHMS) if checkup.has_mldsa_root else {}
     return diagnosis.check_csr(
-        csr, trust_domain=domain, datacenter=datacenter, domains=domains, granted=granted, key=key
+        csr,
+        trust_domain=domain,
+        datacenter=datacenter,
+        domains=domains,
+        granted=granted,
+        key=key,
+        key_type_of=lambda service: types.get("Services", {}).get(service, types.get("Leaves", "")),
     )
+
+
+def _check_trial(parsed: Parsed, api: API) -> Check:
+    from caserver.cli.ca.doctor_trial import check_trial, fetch_trial  # noqa: PLC0415 - as above
+
+    probe, leaf = _probe(parsed), parsed.text("trial-leaf")
+    trial = fetch_trial(api, parsed.text("trial"), "" if leaf == CLASSICAL else leaf)
+    return check_trial(partial(_shake, parsed, probe), trial, parsed.text("tls"))
 
 
 def _granted_names(api: API) -> dict[str, list[str]]:
@@ -69,9 +88,23 @@ def _check_flags(parsed: Parsed) -> None:
         raise UsageError("check -csr alone")
     if parsed.text("key") and not (parsed.text("cert") or parsed.text("csr")):
         raise UsageError("-key needs -cert or -csr")
+    if parsed.given.keys() & {"trial", "trial-leaf"}:
+        _check_trial_flags(parsed)
     for each in _SUBJECTS:
         if parsed.given.get(each) == "":  # not an error: scripts pass optional values this way
             sys.stderr.write(f"Warning: -{each} is empty, so it is not checked\n")
+
+
+def _check_trial_flags(parsed: Parsed) -> None:
+    root, leaf = parsed.text("trial"), parsed.given.get("trial-leaf", CLASSICAL)
+    if "trial" not in parsed.given:
+        raise UsageError("-trial-leaf needs -trial, which names the key type of the root")
+    if root not in SETS:
+        raise UsageError(f'-trial="{_one_line(root[:40])}" is not known; use one of {", ".join(SETS)}')
+    if leaf not in LEAF_KEY_TYPES:
+        raise UsageError(f'-trial-leaf="{_one_line(str(leaf)[:40])}" is not known; use {LEAF_KEY_CHOICES}')
+    if not parsed.text("tls") or parsed.text("cert"):
+        raise UsageError("-trial needs -tls=host:port, and presents its own certificates in place of -cert")
 
 
 def _with_distrusted(api: API, bundle: TrustBundle) -> TrustBundle:
@@ -87,7 +120,9 @@ def _read(parsed: Parsed, flag: str) -> str:
     return text_of(parsed.text(flag), f"-{flag}", may_be_der=True)
 
 
-def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now: datetime) -> list[Check]:
+def _check_service(
+    parsed: Parsed, key: Secret | None, bundle: TrustBundle, now: datetime, *, has_mldsa_root: bool
+) -> list[Check]:
     """Check the certificate and the roots of the service at -tls."""
     from cryptography.hazmat.primitives.serialization import Encoding  # noqa: PLC0415 - as above
 
@@ -99,7 +134,7 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     probe = _probe(parsed)
     chain, request, error = _connect(parsed, probe, own, key)
     if error is not None and not chain:
-        return [diagnosis.check_connection(error, address)]
+        return [_check_failure(error, address, has_mldsa_root=has_mldsa_root)]
     checks = diagnosis.check_certificate(chain, bundle, now, server_name=_server_name(parsed))
     acceptance = []
     if key and (request or error):
@@ -123,6 +158,20 @@ def _check_service(parsed: Parsed, key: Secret | None, bundle: TrustBundle, now:
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
 
 
+def _check_failure(error: OSError, address: str, *, has_mldsa_root: bool) -> Check:
+    """Explain a failed handshake. A healthy service with an ML-DSA leaf ends it if our own library lacks ML-DSA."""
+    from caserver.pki.diagnosis import check_connection  # noqa: PLC0415 - as above
+    from caserver.pki.post_quantum.library import own_library  # noqa: PLC0415
+
+    found = check_connection(error, address)
+    if has_mldsa_root and "HANDSHAKE_FAILURE" in str(getattr(error, "reason", "")) and not own_library().has_mldsa:
+        cause = f"this command has {own_library().version}, so it cannot check a service with an ML-DSA leaf"
+        return found._replace(
+            result=f"{found.result}; {cause}", remedy=f"{NEWER_LIBRARY}. If it fails again, {found.remedy}"
+        )
+    return found
+
+
 def _server_name(parsed: Parsed) -> str:
     return parsed.text("server-name") or parsed.text("tls").rpartition(":")[0].strip("[]")
 
@@ -141,15 +190,29 @@ def _connect(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> tupl
     from caserver.client.probe import UnusableIdentity  # noqa: PLC0415 - as above
 
     try:
-        found = probe.shake(_server_name(parsed), own, key, waits=key is not None)
+        found = _shake(parsed, probe, own, key)
     except UnusableIdentity as exc:
-        raise CommandFailed(f"Cannot use -cert with -key: {exc}\nCheck them first, without -tls") from exc
+        raise CommandFailed(f"Cannot use -cert with -key: {exc}\n{_identity_remedy(own)}") from exc
+    return found.chain, found.request, found.error
+
+
+def _identity_remedy(own: str) -> str:
+    from caserver.pki.diagnosis import has_mldsa_key  # noqa: PLC0415 - as above
+    from caserver.pki.post_quantum.library import own_library  # noqa: PLC0415
+
+    if has_mldsa_key(own) and not own_library().has_mldsa:
+        return f"{own_library().version} cannot present an ML-DSA leaf; {NEWER_LIBRARY}"
+    return "Check them first, without -tls"
+
+
+def _shake(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> Handshake:
+    try:
+        return probe.shake(_server_name(parsed), own, key, waits=key is not None)
     except ValueError as exc:
         name = (
             f', and a valid name in -server-name="{parsed.text("server-name")}"' if parsed.text("server-name") else ""
         )
         raise UsageError(f'cannot connect to "{parsed.text("tls")}": use -tls=host:port{name}') from exc
-    return found.chain, found.request, found.error
 
 
 def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
@@ -211,6 +274,15 @@ COMMANDS = (
             Flag("cert", "Check the leaf and the chain in this file.", placeholder="file", kind=Kind.READ),
             Flag("csr", "Check this certificate signing request as the CA does.", placeholder="file", kind=Kind.READ),
             Flag("key", "Private key that must belong to -cert or -csr.", placeholder="file", kind=Kind.READ),
+            Flag(
+                "trial",
+                "Only check whether -tls would accept a root of this key type: mldsa-44, mldsa-65 or mldsa-87. It needs operator:write.",
+                placeholder="type",
+                kind=Kind.WORD,
+            ),
+            Flag(
+                "trial-leaf", "Key type of the leaves in -trial. The default is ec.", placeholder="type", kind=Kind.WORD
+            ),
             format_flag("table", "json"),
         ),
         run=_doctor,

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.consent import CONSENT, consent_query
+from caserver.cli.ca.consent import CONSENT, Waiting, consent_query
 from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
 from caserver.cli.lists import Listing, by_name, show_list
 from caserver.cli.names import given_names, name_flags
@@ -30,7 +30,10 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
     path, body = _path(parsed), json.dumps(document).encode()
     if not document:
         raise UsageError("give -dns, -ip or -ttl" if is_released() else "give -dns, -ip, -ttl or -key-type")
-    result = API(parsed, environ).call(_FAILURE, "PUT", path, query=_plan(parsed), body=body).json()
+    waiting = Waiting(parsed, body.decode())
+    api = API(parsed, environ, read_timeout=waiting.read_timeout)
+    with waiting.notice():
+        result = api.call(_FAILURE, "PUT", path, query=_plan(parsed), body=body).json()
     _report(parsed, result, f"{_table([result['Grant']])}\n")
 
 

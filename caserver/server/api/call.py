@@ -19,6 +19,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE
 from caserver.common.text.text_files import decode
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable
+from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.agent import Reloaded
@@ -184,6 +185,7 @@ class NodeView(Struct, frozen=True):
     raft: Raft
     backups: Backups
     telemetry: Telemetry
+    libraries: Callable[[], Awaitable[Mapping[str, TLSLibrary | None]]]  # of all servers
     key_history: Callable[[], KeyHistory] = KeyHistory
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)

@@ -352,6 +352,7 @@ def assemble(
         raft=raft,
         backups=backups,
         telemetry=telemetry,
+        libraries=libraries.of_servers,
         blocked=blocked,
         requests=requests,
     )

@@ -52,6 +52,7 @@ from caserver.server.api.documents.servers import (
 from caserver.server.api.freshness import confirmed
 from caserver.server.api.handlers import (
     agent,
+    algorithms,
     ca_status,
     chains,
     connect_ca,
@@ -285,6 +286,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     _report("/v1/connect/ca/holders", holders.get_holders, holders.Holders, *FRESHNESS),
     _report("/v1/connect/ca/chains", chains.get_chains, chains.ChainCheck, *FRESHNESS),
+    _report("/v1/connect/ca/algorithms", algorithms.get_algorithms, algorithms.AlgorithmsInForce, *FRESHNESS),
     _report("/v1/connect/ca/forecast", connect_ca.get_forecast, Forecast, *FRESHNESS),
     _report("/v1/connect/ca/cleanup", connect_ca.get_cleanups, Cleanups),
     _action("/v1/connect/ca/cleanup/forget", connect_ca.forget_cleanup, ca.AbandonCleanup, Success, _CLEANUP),

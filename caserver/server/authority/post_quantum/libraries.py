@@ -8,13 +8,14 @@ from typing import Any
 
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.pki.post_quantum.library import TLSLibrary
+from caserver.pki.post_quantum.parameters import NEWER_LIBRARY
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.post_quantum import LibraryRead, ReadLibrary
 from caserver.server.operations.request import Request
 from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log
 
-REMEDY = "install caserver from its package, or run it on a Python with OpenSSL 3.5 or later"
+REMEDY = NEWER_LIBRARY
 
 
 class Libraries:
@@ -46,6 +47,8 @@ class Libraries:
             raise InvalidConfig("\n".join((heading, *problems)))
 
     async def _asked(self, name: str) -> TLSLibrary | None:
+        if not self._log.leadership.peers.get(name):  # a request would only wait for its timeout
+            return None
         try:
             answer: LibraryRead = await self._ask(name, ReadLibrary())
         except CaserverError:

@@ -283,7 +283,8 @@ def test_only_the_short_doctor_has_colour_and_a_verdict(server):
         server.run("connect", "ca", "doctor")
 
     assert short.written.startswith("\x1b[32mOK\x1b[0m    clock ")
-    assert short.seen == f"{released.written}\nAll checks have passed.\n"
+    key_exchange = "OK    key exchange unknown, because this server does not report it\n"
+    assert short.seen == f"{released.written}{key_exchange}\nAll checks have passed.\n"
 
 
 def waited(address, pauses):

@@ -56,6 +56,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/connect/ca/status"): Line("operator:read"),
     ("GET", "/v1/connect/ca/leaves"): Line("operator:read"),
     ("GET", "/v1/connect/ca/chains"): Line("operator:read"),
+    ("GET", "/v1/connect/ca/algorithms"): Line("operator:read"),
     ("GET", "/v1/connect/ca/forecast"): Line("operator:read"),
     ("GET", "/v1/connect/ca/trial"): Line("service:write"),
     ("PUT", "/v1/connect/ca/trial"): Line("operator:write", "/v1/connect/ca/trial?root=mldsa-44"),

@@ -1,0 +1,173 @@
+"""What ``doctor`` says about ML-DSA and the key exchange, with a real leader and a real TLS server."""
+
+import asyncio
+import os
+import subprocess
+from contextlib import asynccontextmanager
+
+import pytest
+import pytest_asyncio
+
+from caserver.client.algorithm_health import check_key_exchange, check_signatures
+from caserver.common.key_types import MLDSA_KEYS
+from caserver.common.text.fields import Secret
+from caserver.pki import tls
+from caserver.pki.csr import make_csr
+from caserver.pki.post_quantum.library import TLSLibrary, has_mldsa
+from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
+from tests.contract.acl_world import get, put
+from tests.contract.revoking import read
+from tests.features.hosts import commands_test as hosts_test
+from tests.features.post_quantum.rig import CA, OLD, able_fleet, to_mldsa, with_trial
+from tests.testkit.programs.new_openssl import PYTHON, needs_new_openssl
+
+run = hosts_test.run
+
+
+@pytest.fixture
+def libraries():
+    """The server has the last one."""
+    return [TLSLibrary("OpenSSL 3.5.0", has_mldsa=True, has_mlkem=True)]
+
+
+@pytest_asyncio.fixture
+async def fleet(libraries):
+    async with able_fleet(tls_library=lambda: libraries[-1]) as found:
+        yield found
+
+
+@pytest.fixture
+def world(fleet):
+    return fleet.world
+
+
+def lines(text, name):
+    return [" ".join(each.split()) for each in text.splitlines() if each[6:].startswith(name)]
+
+
+async def identity(fleet):
+    leaf = read(await get(fleet.world, "/v1/agent/connect/ca/leaf/web"))
+    return leaf["CertPEM"], Secret(leaf["PrivateKeyPEM"]), (fleet.state.active_root.pem,)
+
+
+@asynccontextmanager
+async def program(fleet, *, require_client=True):
+    chain, key, roots = await identity(fleet)
+    context = tls.server_context(chain, key, ca_pems=roots, require_client=require_client)
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=context) as server:
+        yield "{}:{}".format(*server.sockets[0].getsockname())
+
+
+@pytest.mark.parametrize("leaf", ["ec", "mldsa-44"])
+async def test_a_trial_finds_out_whether_the_library_of_a_program_has_mldsa(fleet, run, leaf):
+    async with program(fleet) as address:
+        before = fleet.state
+        text = await run(f"doctor -tls={address} -trial=mldsa-44 -trial-leaf={leaf}", None)
+
+    (line,) = lines(text, "trial")
+    expected = f"OK trial {address} accepts" if has_mldsa() else f"FAIL trial {address} refuses"
+    assert line.startswith(f"{expected} chains with an mldsa-44 root{'' if leaf == 'ec' else ' and mldsa-44 leaves'}")
+    assert (KNOWN_VERSIONS in text, fleet.state) == (not has_mldsa(), before)
+
+
+async def test_a_program_that_gives_no_evidence_is_unchecked(fleet, run):
+    async with program(fleet, require_client=False) as address:
+        listening = await run(f"doctor -tls={address} -trial=mldsa-44", None)
+    gone = await run(f"doctor -tls={address} -trial=mldsa-44", 1)
+
+    assert lines(listening, "trial") == [
+        f"WARN trial {address} is unchecked: the program asks for no client certificate"
+    ]
+    assert lines(gone, "trial") == [f"FAIL trial {address} is unchecked: nothing listens on {address}"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        ("-trial=mldsa-65", "-trial needs -tls=host:port"),
+        ("-trial=mldsa-65 -tls=web:1 -cert=a -key=b", "in place of -cert"),
+        ("-trial= -tls=web:1", '-trial="" is not known; use one of mldsa-44, mldsa-65, mldsa-87'),
+        ("-trial=mldsa-65 -trial-leaf= -tls=web:1", '-trial-leaf="" is not known'),
+        ("-trial-leaf=mldsa-65 -tls=web:1", "-trial-leaf needs -trial"),
+    ],
+)
+async def test_wrong_flags_of_a_trial(run, flags, error):
+    assert error in await run(f"doctor {flags}", 1)
+
+
+@pytest.mark.slow
+@needs_new_openssl
+@pytest.mark.parametrize(("groups", "expected"), [("X25519MLKEM768", "True"), ("X25519", "False")])
+def test_the_key_exchange_comes_from_a_handshake_and_not_from_the_version(tmp_path, groups, expected):
+    settings = tmp_path / "openssl.cnf"
+    settings.write_text(f"openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nGroups={groups}\n")
+    code = "from caserver.pki.post_quantum.library import own_library; print(own_library().has_mlkem)"
+    environ = {**os.environ, "OPENSSL_CONF": str(settings)}
+
+    assert subprocess.check_output([PYTHON, "-c", code], env=environ, text=True).strip() == expected
+
+
+async def test_the_key_exchange_is_a_fact_and_only_under_the_short_name(run, libraries):
+    new = await run("doctor", None)
+    libraries.append(OLD)
+    old = await run("doctor", None)
+
+    assert lines(new, "key exchange") == ["OK key exchange X25519MLKEM768 (post-quantum) on n1"]
+    assert lines(old, "key exchange") == ["OK key exchange not post-quantum with OpenSSL 3.0.0 on n1"]
+    assert lines(old, "signatures") == lines(await run("connect ca doctor", None), "key exchange") == []
+
+
+async def test_a_server_that_does_not_say_is_unknown():
+    async with able_fleet(dev=False) as fleet:
+        found = read(await get(fleet.world, f"{CA}/algorithms?stale"))
+
+    checks = check_key_exchange(found), check_key_exchange({})
+    assert ("; unknown on n2" in checks[0].result, checks[1].result.startswith("unknown")) == (True, True)
+    assert not any(each.remedy for each in (*checks, *check_signatures(found)))
+
+
+async def test_doctor_says_what_is_protected_on_the_way_there_and_back(fleet, run):
+    async def protection():
+        (line,) = lines(await run("doctor", None), "signatures")
+        return line.removeprefix("OK signatures ")
+
+    first = fleet.state.active_root.id
+    await to_mldsa(fleet)
+    assert await protection() == (
+        "root mldsa-65, new leaves classical; nothing is post-quantum while a classical root is still trusted"
+    )
+    read(await put(fleet.world, f"{CA}/withdraw?root={first}"))
+    assert await protection() == "root mldsa-65, new leaves classical; only the root is post-quantum"
+    read(await with_trial(fleet, "PUT", f"{CA}/service/db?allow-unchecked", {"KeyType": "mldsa-44"}))
+    assert await protection() == (
+        "root mldsa-65, new leaves classical (but db mldsa-44); the root and the leaves with ML-DSA keys are post-quantum"
+    )
+    await run("config set PrivateKeyType=ec PrivateKeyBits=256")
+    assert (await protection()).startswith("not post-quantum: the active root is classical")
+
+
+@pytest.mark.parametrize("command", ["doctor", "connect ca doctor", "status"])
+async def test_a_server_without_mldsa_gets_a_warning_while_such_a_root_is_listed(fleet, run, libraries, command):
+    await to_mldsa(fleet)
+    libraries.append(OLD)
+
+    assert "n1 has OpenSSL 3.0.0, so as the leader" in await run(f"{command} -format=json", None)
+
+
+async def test_doctor_and_the_ca_agree_about_an_mldsa_csr(fleet, run, tmp_path):
+    async def is_signed(service, bits):
+        csr = make_csr(
+            MLDSA_KEYS[bits].generate(), f"spiffe://{fleet.state.trust_domain}/ns/default/dc/dc1/svc/{service}"
+        )
+        (tmp_path / "csr").write_text(csr)
+        (line,) = lines(await run(f"doctor -csr={tmp_path}/csr", None), "CSR")
+        found = (await put(fleet.world, f"{CA}/sign", {"CSR": csr})).status == 200
+        assert line.startswith(
+            "OK" if found else f"FAIL CSR the key of the CSR is mldsa-{bits}, but leaves of {service}"
+        )
+        return found
+
+    assert not await is_signed("web", 65)
+    await to_mldsa(fleet, LeafKeyType="mldsa-65")
+    read(await with_trial(fleet, "PUT", f"{CA}/service/db", {"KeyType": "ec"}))
+    assert [await is_signed(*each) for each in (("web", 65), ("web", 44), ("db", 65))] == [True, False, False]
