@@ -11,35 +11,46 @@ from __future__ import annotations
 import binascii
 import hashlib
 import ssl
+from collections.abc import Callable
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate
+from caserver.common.key_types import MLDSA_KEYS, MLDSAPublicKey, PrivateKey
+from caserver.pki.certificates import LeafTemplate, leaf_builder, load_certificate, sign_certificate
 from caserver.pki.chain import check_leaf
-from caserver.pki.leaf_der import is_plain_p256
+from caserver.pki.keys import key_info
+from caserver.pki.leaf_der import is_plain_key
 from caserver.pki.serials import SERIAL_BYTES
 
 _FORMS_MAX = 256  # a new second begins a new form for each length of a name
 _SCRATCH_KEY = ec.derive_private_key(1, ec.SECP256R1())  # signs forms; nobody sees that signature
 _ECDSA = ec.ECDSA(hashes.SHA256())
 _LONGEST_KEY = 384  # bits; the DER header of a longer signature has another size
-_SIGNATURE_HEADER = 3  # bytes: BIT STRING, its length, no unused bits
+_SCRATCH_SEED = bytes(32)  # of such a key for ML-DSA
+_ECDSA_HEADER, _MLDSA_HEADER = 3, 5  # bytes before a signature: BIT STRING, its length, no unused bits
 _CERTIFICATE_HEADER = 4  # bytes: SEQUENCE, and a length of two bytes
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----\n", "\n-----END CERTIFICATE-----\n"
 
 
 class LeafCheck:
-    """Checks the leaves of one issuing certificate."""
+    """Checks the leaves of one issuing certificate; thread-safe."""
 
     def __init__(self, issuer_pem: str) -> None:
         self._issuer_pem = issuer_pem
         self._issuer = load_certificate(issuer_pem)
         key = self._issuer.public_key()
-        is_usual = isinstance(key, ec.EllipticCurvePublicKey) and key.key_size <= _LONGEST_KEY
-        self._key = key if isinstance(key, ec.EllipticCurvePublicKey) and is_usual else None
+        self._verify: Callable[[bytes, bytes], None] | None = None  # None if leaves are not compared as bytes
+        self._scratch: PrivateKey = _SCRATCH_KEY
+        self._header = _ECDSA_HEADER
+        self.is_mldsa = isinstance(key, MLDSAPublicKey)
+        if isinstance(key, MLDSAPublicKey):
+            self._verify, self._header = key.verify, _MLDSA_HEADER
+            self._scratch = MLDSA_KEYS[key_info(key)[1]].from_seed_bytes(_SCRATCH_SEED)
+        elif isinstance(key, ec.EllipticCurvePublicKey) and key.key_size <= _LONGEST_KEY:
+            self._verify = lambda signature, unsigned: key.verify(signature, unsigned, _ECDSA)
         self._expires = int(self._issuer.not_valid_after_utc.timestamp())
         self._forms: dict[tuple[int, ...], tuple[bytes, bytes]] = {}
 
@@ -49,25 +60,27 @@ class LeafCheck:
         A difference is a bug, never the caller's mistake.
         """
         # The comparison of bytes needs a serial number that occurs only once in the leaf.
-        is_usual = is_plain_p256(template.public_key) and template.serial.bit_length() // 8 + 1 == SERIAL_BYTES
-        if self._key is None or not is_usual:
+        is_usual = is_plain_key(template.public_key) and template.serial.bit_length() // 8 + 1 == SERIAL_BYTES
+        if self._verify is None or not is_usual:
             check_leaf(leaf_pem, template, self._issuer_pem)
-        elif not self._is_exact(leaf_pem, template, self._key):
+        elif not self._is_exact(leaf_pem, template, self._verify):
             check_leaf(leaf_pem, template, self._issuer_pem)  # names the difference
             raise RuntimeError(f"the signed leaf for {template.spiffe_uri} is encoded in another way")
 
-    def _is_exact(self, leaf_pem: str, template: LeafTemplate, key: ec.EllipticCurvePublicKey) -> bool:
+    def _is_exact(self, leaf_pem: str, template: LeafTemplate, verify: Callable[[bytes, bytes], None]) -> bool:
         """Whether the leaf is the expected one, with any valid signature."""
         unsigned, algorithm = self._encoded(template)
         signed = unsigned + algorithm
         try:
             der = binascii.a2b_base64(leaf_pem[len(_BEGIN) : -len(_END)])
-            signature = der[_CERTIFICATE_HEADER + len(signed) + _SIGNATURE_HEADER :]
-            body = b"%b\x03%c\x00%b" % (signed, len(signature) + 1, signature)
+            signature = der[_CERTIFICATE_HEADER + len(signed) + self._header :]
+            size = len(signature) + 1
+            length = b"\x82" + size.to_bytes(2, "big") if self.is_mldsa else b"%c" % size
+            body = b"%b\x03%b\x00%b" % (signed, length, signature)
             expected = b"\x30\x82%b%b" % (len(body).to_bytes(2, "big"), body)
             if template.not_after > self._expires or ssl.DER_cert_to_PEM_cert(expected) != leaf_pem:
                 return False
-            key.verify(signature, unsigned, _ECDSA)
+            verify(signature, unsigned)
         except (ValueError, OverflowError, InvalidSignature):
             return False
         return True
@@ -98,10 +111,10 @@ class LeafCheck:
 
     def _form(self, template: LeafTemplate, values: tuple[bytes, ...]) -> tuple[bytes, bytes]:
         """Return the unsigned leaf with a place for each value, and the algorithm."""
-        signed = leaf_builder(template, self._issuer).sign(_SCRATCH_KEY, hashes.SHA256())
+        signed = sign_certificate(leaf_builder(template, self._issuer), self._scratch, hashes.SHA256())
         rest, form = signed.tbs_certificate_bytes, b""
         for value in values:
             before, rest = rest.split(value, 1)
             form += before.replace(b"%", b"%%") + b"%b"
         _, end = signed.public_bytes(Encoding.DER).split(signed.tbs_certificate_bytes, 1)
-        return form + rest.replace(b"%", b"%%"), end[: -_SIGNATURE_HEADER - len(signed.signature)]
+        return form + rest.replace(b"%", b"%%"), end[: -self._header - len(signed.signature)]

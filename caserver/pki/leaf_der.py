@@ -1,4 +1,4 @@
-"""Sign leaves, with a fast path for P-256 leaf keys.
+"""Sign leaves, with a fast path for P-256 and ML-DSA leaf keys.
 
 Leaves of one batch differ only in serial number, key and names. ``LeafSigner`` encodes everything between these values once for
 each validity and length of the names. Other key types use the builder of ``certificates``; a test compares the bytes of both
@@ -16,10 +16,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.common.key_types import PrivateKey
+from caserver.common.key_types import MLDSAPrivateKey, PrivateKey
 from caserver.former import keep_names
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate
+from caserver.pki.post_quantum.parameters import SETS, name_of_key
 
 # DER tags (X.690): universal types, and the context tags of RFC 5280.
 _INTEGER, _BIT_STRING, _OCTET_STRING, _UTC_TIME, _GENERALIZED_TIME, _SEQUENCE = 0x02, 0x03, 0x04, 0x17, 0x18, 0x30
@@ -35,6 +36,8 @@ _FIXED_EXTENSIONS = bytes.fromhex(
     "301d0603551d250416301406082b0601050507030206082b06010505070301"
     "300c0603551d130101ff04023000"
 )
+_MLDSA_EXTENSIONS = _FIXED_EXTENSIONS.replace(bytes.fromhex("030203b8"), bytes.fromhex("03020780"))  # only signatures
+_MLDSA_ALGORITHM = slice(4, 17)  # in a SubjectPublicKeyInfo; signatures have the same AlgorithmIdentifier
 _KEY_ID_HEAD = bytes.fromhex("30290603551d0e0422") + bytes.fromhex("0420")
 _AUTHORITY_ID = bytes.fromhex("0603551d23")
 _SAN, _CRITICAL = bytes.fromhex("0603551d11"), bytes.fromhex("0101ff")
@@ -77,14 +80,16 @@ class LeafSigner:
         self._certificate = certificates.load_certificate(certificate_pem)
         self._key = key
         self._algorithm = _ECDSA_SHA256 if keys.is_ec(key) else _RSA_SHA256
+        if keys.is_mldsa(key):
+            self._algorithm = keys.public_key_der(key.public_key())[_MLDSA_ALGORITHM]
         self._head = self._algorithm + self._certificate.subject.public_bytes()
         digest = certificates.key_id(self._certificate)
         self._authority = b"" if digest is None else _authority_extension(digest)
-        self._forms: dict[tuple[int, int, int, int, int], tuple[bytes, ...]] = {}
+        self._forms: dict[tuple[int, ...], tuple[bytes, ...]] = {}
 
     def sign(self, template: LeafTemplate) -> str:
         """Sign a leaf and return it as PEM with a final newline."""
-        if not is_plain_p256(template.public_key) or keys.is_mldsa(self._key):
+        if not is_plain_key(template.public_key):
             return self.sign_by_builder(template)
         unsigned = self._unsigned(template)
         signature = self._signature(unsigned)
@@ -106,7 +111,7 @@ class LeafSigner:
         for address in template.ip_addresses:
             names += _tlv(_IP_TAG, address)
         common_name, key = template.common_name.encode("ascii"), template.public_key
-        lengths = len(serial), len(common_name), len(names), template.not_before, template.not_after
+        lengths = len(serial), len(common_name), len(key), len(names), template.not_before, template.not_after
         form = self._forms.get(lengths)
         if form is None:
             if len(self._forms) >= _FORMS_MAX:
@@ -121,22 +126,27 @@ class LeafSigner:
         validity = _tlv(_SEQUENCE, _time(template.not_before) + _time(template.not_after))
         middle = self._head + validity + certificates.leaf_subject(template).public_bytes()
         end = self._authority + _alternative_name_header(names_size, critical=not template.common_name)
-        size = len(_FIXED_EXTENSIONS) + len(_KEY_ID_HEAD) + _KEY_ID_BYTES + len(end) + names_size
+        fixed = _MLDSA_EXTENSIONS if name_of_key(template.public_key) else _FIXED_EXTENSIONS
+        size = len(fixed) + len(_KEY_ID_HEAD) + _KEY_ID_BYTES + len(end) + names_size
         listed = _header(_SEQUENCE, size)
-        extensions = _header(_EXTENSIONS_TAG, len(listed) + size) + listed + _FIXED_EXTENSIONS + _KEY_ID_HEAD
-        rest = size - len(_FIXED_EXTENSIONS) - len(_KEY_ID_HEAD)
-        total = len(start) + serial_size + len(middle) + _P256_BYTES + len(extensions) + rest
+        extensions = _header(_EXTENSIONS_TAG, len(listed) + size) + listed + fixed + _KEY_ID_HEAD
+        rest = size - len(fixed) - len(_KEY_ID_HEAD)
+        total = len(start) + serial_size + len(middle) + len(template.public_key) + len(extensions) + rest
         return _header(_SEQUENCE, total) + start, middle.removesuffix(template.common_name.encode()), extensions, end
 
     def _signature(self, unsigned: bytes) -> bytes:
         if isinstance(self._key, ec.EllipticCurvePrivateKey):
             return self._key.sign(unsigned, _ECDSA)
+        if isinstance(self._key, MLDSAPrivateKey):
+            return self._key.sign(unsigned)
         return cast("rsa.RSAPrivateKey", self._key).sign(unsigned, padding.PKCS1v15(), hashes.SHA256())
 
 
-def is_plain_p256(public_key: bytes) -> bool:
-    """Whether a SubjectPublicKeyInfo (DER) is a P-256 key in its usual form."""
-    return len(public_key) == _P256_BYTES and public_key.startswith(keys.P256_HEAD)
+def is_plain_key(public_key: bytes) -> bool:
+    """Whether a SubjectPublicKeyInfo (DER) is a P-256 or ML-DSA key in its usual form."""
+    if len(public_key) == _P256_BYTES:
+        return public_key.startswith(keys.P256_HEAD)
+    return bool(name := name_of_key(public_key)) and len(public_key) == SETS[name].key_bytes
 
 
 def _authority_extension(digest: bytes) -> bytes:
