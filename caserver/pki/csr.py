@@ -107,6 +107,11 @@ def read_csr(text: str, *, trust_domain: str, datacenter: str, service: str = ""
     return NamedCSR(service_id, request, others)
 
 
+def is_plain_pem(text: str) -> bool:
+    """Whether a text is one PEM block of a CSR, within the limit, and with nothing that JSON escapes but its line breaks."""
+    return len(text) <= MAX_CSR_CHARS and _CLEAN.fullmatch(text) is not None
+
+
 def _parse(text: str) -> x509.CertificateSigningRequest:
     if len(text) > MAX_CSR_CHARS:
         raise InvalidCSR(f"the CSR has {len(text)} characters; the limit is {MAX_CSR_CHARS}")

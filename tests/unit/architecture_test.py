@@ -72,6 +72,7 @@ ROOMS = {
         "net",
         "backoff",
         "awaiting",
+        "lane",
         "workers",
         "environment",
         "key_types",

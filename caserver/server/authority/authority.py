@@ -193,6 +193,7 @@ class Authority:
             keys=self._keys,
             limiter=self._limiter,
             checker=checker,
+            workers=workers,
             clock=clock,
             entropy=entropy,
             datacenter=datacenter,

@@ -18,7 +18,7 @@ from msgspec import UNSET, Struct, UnsetType
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Entropy
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
-from caserver.pki.csr import make_csr
+from caserver.pki.csr import is_plain_pem, make_csr
 from caserver.pki.keys import sec1_pem, service_key
 from caserver.pki.post_quantum.parameters import type_and_bits
 from caserver.pki.spiffe import ServiceID
@@ -45,7 +45,9 @@ from caserver.server.state.views.algorithms import leaf_key_type
 MESSAGES_MAX = 3  # under way; leaves that are wanted meanwhile share the next message
 # On the leader a message costs little. Small ones let it serve some leaves while its other core verifies the next.
 LOCAL_LEAVES, LOCAL_MESSAGES = 8, 16
-SHARED_MAX = 4096  # characters of a CSR in a shared message; a longer one gets its own, so that it affects nobody else
+# Characters of a CSR in a shared message; a longer one gets its own, so that it affects nobody else. JSON can make a text
+# six times as long, but not plain PEM, so the longer CSR of an ML-DSA key fits, too.
+SHARED_MAX = 4096
 _SLOW = 0.25  # seconds after which a further message begins anyway, so that no leaf waits for the timeout of others
 
 
@@ -98,6 +100,7 @@ class LeafRequests:
         self._datacenter = datacenter
         self._hold_timeout = hold_timeout
         self._overload = overload
+        self._generating = asyncio.Lock()
         self._messages = Batcher[_Wanted](delay=self._delay, take=self._take, work=self._send, fail=self._fail)
 
     def sign(self, caller: Caller, csr: str, terms: Terms | UnsetType = UNSET) -> asyncio.Future[NewLeaf]:
@@ -121,7 +124,8 @@ class LeafRequests:
         who = self._overload.name_of(caller)
         self._overload.enter(who)
         wanted = _Wanted(caller, service, csr, terms, done, who)
-        if len(csr) + (len(terms.service) if terms else 0) > SHARED_MAX:
+        counted = 0 if len(csr) > SHARED_MAX and is_plain_pem(csr) else len(csr)
+        if counted + (len(terms.service) if terms else 0) > SHARED_MAX:
             self._messages.start([wanted], self._send_alone(wanted))
         else:
             self._messages.add(wanted)
@@ -166,18 +170,34 @@ class LeafRequests:
         root = self._log.state.active_root
         if root is not None and not root.custody.signs_here:
             raise CSRRequired("the provider is external")
+        made = iter(await self._new_keys([each.service for each in wanted if not each.csr]))
         key_pems, orders = list[str](), list[ServiceKey | ClientCSR]()
         for each in wanted:
             key_pem, token, address = "", each.caller.token, each.caller.source.partition(" ")[2]
             if each.csr:
                 orders.append(ClientCSR(each.csr, token, address, each.terms))
             else:
-                key_type = type_and_bits(leaf_key_type(self._log.state, each.service))
-                key_pem, public_key = service_key(self._entropy.private_key(*key_type))
+                key_pem, public_key = next(made)
                 orders.append(ServiceKey(each.service, public_key, token, address))
             key_pems.append(key_pem)
         request = SignForClients(tuple(orders))
         return _new_leaves(await self._leader.execute(Caller(source=self._log.leadership.node), request), key_pems)
+
+    async def _new_keys(self, services: Sequence[str]) -> list[tuple[str, bytes]]:
+        """Return ``service_key`` of a new key for each service.
+
+        All messages together make one ML-DSA key in a turn of the event loop. A thread would not help, because the
+        library keeps the interpreter while it makes a key.
+        """
+        names = [leaf_key_type(self._log.state, each) for each in services]
+        if not any(names):
+            return [service_key(self._entropy.private_key("ec", 256)) for _ in names]
+        made = []
+        async with self._generating:
+            for name in names:
+                await self._clock.sleep(0)
+                made.append(service_key(self._entropy.private_key(*type_and_bits(name))))
+        return made
 
     async def _certify_by_csr(self, wanted: _Wanted) -> _Outcomes:
         if wanted.csr:

@@ -2,6 +2,8 @@
 
 These two checks are the most expensive steps of a leaf, and they need no secret. A checker only confirms: if it finds a
 fault, or gives no answer, this process does the same check itself. So errors arise in one place, and no request is lost.
+
+ML-DSA is verified in a worker thread instead. It takes several times as long, and does not need the interpreter meanwhile.
 """
 
 from __future__ import annotations
@@ -14,10 +16,12 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.common.environment import Clock
+from caserver.common.environment import Clock, Workers
+from caserver.common.lane import Lane
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.csr import proven_key
 from caserver.pki.leaf_check import LeafCheck
+from caserver.pki.post_quantum.parameters import OIDS
 
 T = TypeVar("T")
 Leaf = tuple[str, LeafTemplate]  # PEM, and what it must be
@@ -51,22 +55,29 @@ _leaf_check = lru_cache(2)(LeafCheck)  # of the checker
 class Checks:
     """The checks of the leader."""
 
-    def __init__(self, checker: Checker | None, clock: Clock, *, is_busy: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self, checker: Checker | None, clock: Clock, workers: Workers, *, is_busy: Callable[[], bool] = lambda: True
+    ) -> None:
         """``is_busy`` returns whether there is other work to do during a check. Otherwise the checker only adds delay."""
         self._checker = checker
         self._is_busy = is_busy
         self._clock = clock
+        self._lane = Lane(workers, threads=1)
         self._leaf_check = lru_cache(2)(LeafCheck)
 
     async def keys(self, csrs: Sequence[x509.CertificateSigningRequest]) -> list[bytes | Exception]:
         """Return ``proven_key`` of each CSR, or its exception."""
+        if any(each.signature_algorithm_oid.dotted_string in OIDS for each in csrs):
+            return await self._lane.map(partial(_attempt, proven_key), csrs)
         return await self._run(csrs, proven_key, lambda part: _Job([each.public_bytes(Encoding.DER) for each in part]))
 
     async def faults(self, issuer_pem: str, leaves: Sequence[Leaf]) -> list[Exception | None]:
         """Return the exception of ``LeafCheck.require`` for each leaf that has one."""
-        found = await self._run(
-            leaves, partial(_check_leaf, self._leaf_check(issuer_pem)), partial(_Job, (), issuer_pem)
-        )
+        check = partial(_check_leaf, of_issuer := self._leaf_check(issuer_pem))
+        if of_issuer.is_mldsa:
+            found = await self._lane.map(partial(_attempt, check), leaves)
+        else:
+            found = await self._run(leaves, check, partial(_Job, (), issuer_pem))
         return [each if isinstance(each, Exception) else None for each in found]
 
     async def _run(

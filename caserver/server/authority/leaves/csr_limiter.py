@@ -79,11 +79,14 @@ class CSRLimiter:
         """Number of admitted CSRs that are not done."""
         return self._in_progress.taken
 
-    def admit(self, caller: str, effective: Effective, *, part: float = 1.0) -> None:
+    def admit(self, caller: str, effective: Effective, *, part: float = 1.0, places: int = 0) -> None:
         """Count a CSR, or raise RateLimited. Call ``release`` after an admitted CSR is done.
 
         A request that may fill only a ``part`` of the caller's backlog leaves room for its more urgent ones.
+        ``places`` limits the number in progress, whatever the settings allow.
         """
+        if places and self._in_progress.refuses(caller, places):
+            raise RateLimited("the server is overloaded, try again later", retry_after=1)
         if effective.csr_max_per_second > 0:
             self._take(caller, effective.csr_max_per_second, part)
         elif effective.csr_max_concurrent > 0 and self._in_progress.refuses(caller, effective.csr_max_concurrent):

@@ -21,7 +21,7 @@ import structlog
 from msgspec import UNSET, Struct, UnsetType, structs
 
 from caserver.common.awaiting import within
-from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.pod_times import LIFETIME_MIN
 from caserver.common.text.times import format_time
 from caserver.errors import (
@@ -37,6 +37,7 @@ from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.key_proof import key_proven_by
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.leaves.batcher import Batcher
 from caserver.server.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, Checks
@@ -67,6 +68,10 @@ PIPELINE = 3  # batches in progress
 # A commit costs as much processor time as four leaves. So under load a batch waits for more of them, but only briefly.
 GATHER_FROM, GATHER_UP_TO = 4, 32  # leaves
 GATHER_SECONDS = 0.008
+MLDSA_GATHER_SECONDS = 0.04  # such leaves arrive more slowly; meanwhile, the workers sign the earlier batches
+# Places for leaves in progress below an ML-DSA root. Many callers get twice as many, for which one core needs about a
+# quarter of ``DROP_AFTER``. Without a limit, all leaves of a large burst would be signed too late.
+MLDSA_PLACES = 256
 _TOO_SHORT = "leaves of {} live for less than an hour, which Kubernetes refuses; raise its TTL, or LeafCertTTL"
 _STALE = (Reason.STALE_EPOCH, Reason.ROOT_NOT_ACTIVE)
 
@@ -127,6 +132,7 @@ class Issuance:
         checker: Checker | None,
         clock: Clock,
         entropy: Entropy,
+        workers: Workers,
         datacenter: str,
         report_failure: Callable[[], None],
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
@@ -134,7 +140,7 @@ class Issuance:
         """``report_failure`` is called when an external provider fails, ``withheld`` for a recorded leaf that nobody gets."""
         self._log = log
         self._keys = keys
-        self._checks = Checks(checker, clock, is_busy=lambda: self._limiter.in_progress > 1)
+        self._checks = Checks(checker, clock, workers, is_busy=lambda: self._limiter.in_progress > 1)
         self._clock = clock
         self._entropy = entropy
         self._datacenter = datacenter
@@ -183,6 +189,9 @@ class Issuance:
         await asyncio.gather(*self._batches.cancel(), return_exceptions=True)
         await self._recorder.close()
 
+    def _admit(self, caller: str, state: CAState, effective: Effective) -> None:
+        self._limiter.admit(caller, effective, places=MLDSA_PLACES if _is_mldsa(state) else 0)
+
     def _check_csr(
         self, csr: str, terms: Terms | UnsetType, state: CAState, effective: Effective, authorize: _Authorize
     ) -> _Wanted | CaserverError:
@@ -195,7 +204,7 @@ class Issuance:
             host_id = host_id if terms else ""
             grant = grant_for(state, named.service_id.service, datacenter=self._datacenter, host_id=host_id, ttl=ttl)
             named.require_within(grant.dns_names, grant.ip_addresses)
-            self._limiter.admit(caller, effective)
+            self._admit(caller, state, effective)
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)
         return _Wanted(grant, b"", named, caller, host_id, (terms and terms.holder) or "")
@@ -212,7 +221,7 @@ class Issuance:
                 return self._check_csr(key.csr, key.terms, state, effective, authorize)
             if state.active_root is not None and not state.active_root.custody.signs_here:
                 raise InvalidCSR("the provider signs only CSRs, which pods have from Kubernetes 1.36 on; use a sidecar")
-            self._limiter.admit(caller, effective)
+            self._admit(caller, state, effective)
         except CaserverError as exc:
             return _refusal(exc)
         try:
@@ -262,7 +271,7 @@ class Issuance:
         try:
             caller, _ = authorize(key.service)
             grant = grant_for(state, key.service, datacenter=self._datacenter)
-            self._limiter.admit(caller, effective)
+            self._admit(caller, state, effective)
         except CaserverError as exc:
             return _refusal(exc)
         return _Wanted(for_own_key(grant, key.public_key), key.public_key, None, caller)
@@ -311,7 +320,10 @@ class Issuance:
         if self._load < GATHER_FROM:
             return 0.0
         expected = min(GATHER_UP_TO, max(self._load, self._limiter.in_progress))
-        return GATHER_SECONDS if sum(len(each.wanted) for each in self._batches.waiting) < expected else 0.0
+        seconds = GATHER_SECONDS
+        if _is_mldsa(self._log.state):  # a batch of all leaves in progress would let the workers wait
+            expected, seconds = min(expected, self._limiter.in_progress) // 2, MLDSA_GATHER_SECONDS
+        return seconds if sum(len(each.wanted) for each in self._batches.waiting) < expected else 0.0
 
     def _take(self, waiting: deque[_Request]) -> list[_Request]:
         """Take the waiting requests of one lifetime, as far as they fit into a batch."""
@@ -500,6 +512,10 @@ class Issuance:
         """Raise NotLeader if a restore removed the record while the leaves were signed."""
         if self._log.state.restored_index > recorded.batch.index:
             raise NotLeader("the leaf was dropped: the cluster was restored, which removed the record of the leaf")
+
+
+def _is_mldsa(state: CAState) -> bool:
+    return (root := state.active_root) is not None and root.key_type == MLDSA
 
 
 def _signable(requests: Sequence[_Request], issuer: Issuer) -> list[_Request]:

@@ -17,11 +17,12 @@ from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.key_types import PrivateKey
+from caserver.common.lane import Lane
 from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name
 from caserver.pki.given_chain import GivenChain
-from caserver.pki.keys import key_info, public_key_der
+from caserver.pki.keys import is_mldsa, key_info, public_key_der
 from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.operator_root import operator_chain, operator_root_faults
 from caserver.pki.serials import serial_from
@@ -34,6 +35,7 @@ from caserver.server.state.stored.model import RootID
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
 _HEALTH_INTERVAL = 3600.0  # seconds
 _P224_BITS = 224
+_MLDSA_THREADS = 2  # that sign leaves; their checks take a third one, and the fourth stays free for other work
 
 
 class Root(Struct, frozen=True):
@@ -62,6 +64,7 @@ class BuiltinProvider:
         self._clock = clock
         self._entropy = entropy
         self._workers = workers
+        self._lane = Lane(workers, threads=_MLDSA_THREADS)
         self._root = root
         self._issuer: LeafSigner | None = None
         self._operator_key: OpenKey | None = None  # that of the configuration, once it is open
@@ -109,6 +112,8 @@ class BuiltinProvider:
         root = self._require_root()
         if self._issuer is None:
             self._issuer = LeafSigner(root.pem, root.signer.key)
+        if is_mldsa(root.signer.key):
+            return await self._lane.map(partial(_sign_leaf, self._issuer), orders)
         try:
             return await root.signer.use(partial(_sign_all, self._issuer, orders))
         except ProviderUnavailable as exc:

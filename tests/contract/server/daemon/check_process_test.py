@@ -13,6 +13,7 @@ import pytest
 from cryptography import x509
 from structlog.testing import capture_logs
 
+from caserver.common.environment import InlineWorkers
 from caserver.pki.keys import public_key_der
 from caserver.server.authority.leaves.checks import Checks
 from caserver.server.daemon.check_process import BUSY, IDLE, PAUSE, CheckProcess
@@ -31,7 +32,7 @@ class Rig:
     def __init__(self, logs):
         self.clock, self.logs = ManualClock(), logs
         self.process = CheckProcess(self.clock)
-        self.checks = Checks(self.process, self.clock)
+        self.checks = Checks(self.process, self.clock, InlineWorkers())
 
     def events(self, word):
         return [each for each in self.logs if word in each["event"]]

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from caserver.common.key_types import MLDSA_KEYS
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CSRRequired, NoLeader, PermissionDenied
 from caserver.pki.csr import make_csr, read_csr
@@ -125,6 +126,15 @@ async def test_leaves_that_are_wanted_together_share_a_message() -> None:
     assert len({each.public_key for each in request.wanted if isinstance(each, ServiceKey)}) == 3
     assert isinstance(rig.outcomes["refused"], PermissionDenied)
     assert [type(rig.outcomes[each]) for each in ("web", "db")] == [NewLeaf, NewLeaf]
+
+
+async def test_csrs_with_the_largest_keys_share_a_message() -> None:
+    rig, csr = Rig(), make_csr(MLDSA_KEYS[87].generate(), ServiceID(TRUST_DOMAIN, "dc1", "web").uri)
+    answers = [rig.requests.sign(CALLER, csr) for _ in range(2)]
+    await rig.answer()
+    await asyncio.gather(*answers)
+
+    assert rig.leader.services == [["web", "web"]]
 
 
 async def test_csrs_of_clients_share_the_message() -> None:

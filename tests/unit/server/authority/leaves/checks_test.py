@@ -10,6 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
+from caserver.common.environment import InlineWorkers
 from caserver.errors import Unavailable
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.keys import encode_pem, public_key_der
@@ -123,7 +124,7 @@ async def test_a_leaf_that_differs_from_its_order_is_found(checker):
         LeafSigner(root, private_key("ec-384")).sign(order),
     ]
 
-    faults = await Checks(checker, ManualClock()).faults(root, [(each, order) for each in signed])
+    faults = await Checks(checker, ManualClock(), InlineWorkers()).faults(root, [(each, order) for each in signed])
 
     assert [type(each) for each in faults] == [type(None), RuntimeError, RuntimeError]
 
