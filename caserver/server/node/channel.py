@@ -35,7 +35,9 @@ from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.operations.request import Answer, Request
 
 PATH = "/internal"
-FRAME_MAX = 4 * 1024 * 1024  # bytes; the largest request body of the API, escaped as JSON, fits
+# Bytes. The largest request body of the API fits, escaped as JSON, and so do 128 ML-DSA leaves with full chains. Releases
+# up to 0.3.0 take only half as much.
+FRAME_MAX = 8 * 1024 * 1024
 _NUMBER_BYTES = 8  # before each frame
 _CONNECTIONS_MAX = 1024  # from all peers
 _CONNECT_TIMEOUT = 3.0  # seconds, including the handshakes

@@ -1,6 +1,13 @@
-"""Shortens the chains of cached leaves when a root leaves the trust bundle, or a link is dropped or ends."""
+"""Shortens the chains of cached leaves when a root leaves the trust bundle, or a link is dropped or ends.
+
+Cached leaves also share the certificates of a long chain. With ML-DSA, those can have three times the size of the leaf.
+"""
 
 from __future__ import annotations
+
+from functools import lru_cache
+
+from msgspec.structs import replace
 
 from caserver.pki.certificates import load_certificate, read_all, to_pem
 from caserver.pki.one_path import Offered, one_path
@@ -9,6 +16,25 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.links import LAST_MINUTES, after_leaf, early_end, offered
 
 _MEMO_MAX = 64
+LONG_CHAIN = 16 << 10  # characters
+
+
+def split(leaf: IssuedLeaf) -> tuple[IssuedLeaf, str]:
+    """Return the leaf without the rest of a long chain, and that rest, which equal chains share. A short chain stays whole."""
+    if len(leaf.chain_pem) <= LONG_CHAIN:
+        return leaf, ""
+    rest = _shared(after_leaf(leaf.chain_pem))
+    return replace(leaf, chain_pem=leaf.chain_pem.removesuffix(rest)), rest
+
+
+def joined(leaf: IssuedLeaf, rest: str) -> IssuedLeaf:
+    """Reverse ``split``."""
+    return replace(leaf, chain_pem=leaf.chain_pem + rest) if rest else leaf
+
+
+@lru_cache(maxsize=_MEMO_MAX)
+def _shared(text: str) -> str:
+    return text
 
 
 def cut_at(leaf: IssuedLeaf) -> float:

@@ -35,7 +35,7 @@ from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavai
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller, Permission
 from caserver.server.node.gate import CATCH_UP, NodeGate
-from caserver.server.node.held_chains import HeldChains, cut_at
+from caserver.server.node.held_chains import HeldChains, cut_at, joined, split
 from caserver.server.node.leaf_requests import LeafRequests, NewLeaf, fail
 from caserver.server.node.receipts import Receipts
 from caserver.server.operations.ca import IssuedLeaf
@@ -79,6 +79,7 @@ class CachedLeaf:
 @dataclass(slots=True, eq=False)
 class _Held:
     leaf: IssuedLeaf
+    rest: str  # as of ``split``; with it, no rendered answer is kept
     key_pem: str = field(repr=False)
     received: float  # monotonic
     last_tenth: float  # of its lifetime; wall clock, epoch seconds
@@ -93,7 +94,7 @@ class _Held:
         leaf, before = new.leaf, entry.held
         last_tenth = leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before)
         index = max(leaf.index, before.index + 1 if before else 0)
-        return cls(leaf, new.key_pem, received, last_tenth, index, cut_at(leaf), entry.asked_for)
+        return cls(*split(leaf), new.key_pem, received, last_tenth, index, cut_at(leaf), entry.asked_for)
 
 
 @dataclass(slots=True, eq=False)
@@ -278,22 +279,24 @@ class LeafCache:
     def _served(self, entry: _Entry, held: _Held, now: float, *, hit: bool) -> CachedLeaf:
         if held.roots_index != self._log.state.roots_index or now >= held.cut_at:
             self._shorten(entry, held, now)
-        leaf, age = held.leaf, self._clock.monotonic() - held.received
+        leaf, memo = (joined(held.leaf, held.rest), {}) if held.rest else (held.leaf, held.memo)
+        age = self._clock.monotonic() - held.received
         pause = entry.renew_at - now
         if pause > leaf.not_after - leaf.not_before:  # the clock is behind, or has just come back
             pause = _SLEEP_MAX
-        return CachedLeaf(leaf, held.key_pem, age, hit, max(0.0, pause), held.index, held.asked_for, held.memo)
+        return CachedLeaf(leaf, held.key_pem, age, hit, max(0.0, pause), held.index, held.asked_for, memo)
 
     def _shorten(self, entry: _Entry, held: _Held, now: float) -> None:
         """Keep the chain one valid path to a listed root."""
-        state, leaf = self._log.state, held.leaf
+        state, leaf = self._log.state, joined(held.leaf, held.rest)
         if leaf.index > state.index:  # this server lags behind
             return
         is_ending = now >= held.cut_at and self._clock_fault() is None
         chain_pem = self._chains.shortened(leaf, state, now if is_ending else None)
         if chain_pem != leaf.chain_pem and not self._is_void(leaf):
-            held.leaf, held.memo = replace(leaf, chain_pem=chain_pem), {}
-            held.index, held.cut_at = max(held.index + 1, state.roots_index), cut_at(held.leaf)
+            leaf = replace(leaf, chain_pem=chain_pem)
+            (held.leaf, held.rest), held.memo = split(leaf), {}
+            held.index, held.cut_at = max(held.index + 1, state.roots_index), cut_at(leaf)
             _wake(entry)
         held.roots_index = state.roots_index
 
