@@ -39,6 +39,8 @@ TESTS = {
     "caserver/server/authority/rotation/*": (
         f"{_MESH} cluster/trust* fault/rotation* fault/company_root* fault/soak* e2e/story* e2e/outdated_roots*"
     ),
+    "caserver/server/authority/rotation/* caserver/*/links.py caserver/pki/sizes.py": "features/post_quantum/chain_size*",
+    "caserver/server/authority/leaves/* caserver/server/node/*": "features/post_quantum/load*",
     "caserver/server/authority/rotation/revocation*": _REVOCATION,
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
     "caserver/server/authority/grants/*": "features/grants",

@@ -15,9 +15,8 @@ from msgspec.structs import asdict, replace
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
-from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX, CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
+from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.java_paths import for_cross_signing
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.serials import serial_from
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.key_reach import KeyReach
@@ -25,7 +24,7 @@ from caserver.server.authority.post_quantum.rules import require_generated
 from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot, bridge, plain_return, same_root
 from caserver.server.authority.rotation.chain_proof import ChainProof, NewIssuer
-from caserver.server.authority.rotation.root_change import new_links
+from caserver.server.authority.rotation.root_change import new_links, unreachable_warning
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Prepared
 from caserver.server.state.settings.configuration import CAConfiguration
@@ -86,7 +85,7 @@ class Preparation:
         old = self._old_issuer(state, way)
         crossed = await self._cross_sign(state, old, prepared, way) if old and isinstance(way, CrossSign) else ""
         chain = await self._proof.of_rotation(state, old, new, new_links(state, prepared.root_pem, way, now, crossed))
-        notes = _unreachable_warning(state, chain.unreachable)
+        notes = unreachable_warning(state, chain.unreachable)
         if chain.failures and (plain := plain_return(state, new.lineage)):  # the proof is the last judge
             chain = await self._proof.of_rotation(state, None, new, new_links(state, prepared.root_pem, plain, now))
             notes = plain.warnings
@@ -216,15 +215,3 @@ def without_old_key(exc: CaserverError, way: Bridge) -> ProviderUnavailable:
         f"the active root cannot cross-sign the new one: {exc.detail}; "
         "set ForceWithoutCrossSigning = true to rotate without it"
     )
-
-
-def _unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[str, ...]:
-    ids = ", ".join(root.id for root in state.roots if root.pem in unreachable)
-    if not ids:
-        return ()
-    size = f" with {CROSS_SIGNED_BYTES_MAX} bytes," if any(root.key_type == MLDSA for root in state.roots) else ""
-    warning = (
-        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates{size} and none for these roots: {ids}; "
-        "proxies that trust only these roots reject new leaves until they have fetched the new root"
-    )
-    return (warning,)

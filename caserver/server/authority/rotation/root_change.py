@@ -14,9 +14,17 @@ from msgspec.structs import replace
 
 from caserver.pki.carried_path import in_one_path
 from caserver.pki.certificates import describe, load_certificate
-from caserver.pki.chain import accepts, path_between, same_authority
+from caserver.pki.chain import (
+    CROSS_SIGNED_BYTES_MAX,
+    CROSS_SIGNED_MAX,
+    accepts,
+    beyond_reach,
+    path_between,
+    same_authority,
+    unexpired,
+)
 from caserver.pki.keys import key_info
-from caserver.pki.post_quantum.parameters import name_of, type_and_bits
+from caserver.pki.post_quantum.parameters import MLDSA, name_of, type_and_bits
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes, within_limits
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
 from caserver.server.operations.ca import RootChange
@@ -39,8 +47,8 @@ def expected_root_change(
     """Forecast the rotation to the root of ``wanted``, for which the provider found ``inspection``."""
     at, active = datetime.fromtimestamp(now, UTC), state.active_root
     new = inspection.lineage(wanted)
-    signer = root_key = _root_key_type(wanted, new, inspection.public_key)
-    cross_signed_bytes = 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
+    signer = _root_key_type(wanted, new, inspection.public_key)
+    cross_signed_bytes = _link_bytes(state, signer)
     carried = new_links(state, new.root, way, now, planned_bytes=cross_signed_bytes)
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in (*new.given, *carried)]
     if new.given:
@@ -58,6 +66,43 @@ def expected_root_change(
         reissue_seconds=int(reissue_time(leaves, wanted.effective.csr_max_per_second)),
         old_root_removed_at=_removed_at(state, new, way, carried, now),
     )
+
+
+def _link_bytes(state: CAState, root_key: KeyType) -> int:
+    active = state.active_root
+    return 0 if active is None else ca_bytes(root_key, (active.key_type, active.key_bits))
+
+
+def left_behind_warning(
+    state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int
+) -> tuple[str, ...]:
+    """Foresee ``unreachable_warning`` for a plan. With ML-DSA, a chain can be full after three rotations."""
+    if not way.signer or not _has_mldsa(state):
+        return ()
+    new, at = inspection.lineage(wanted), datetime.fromtimestamp(now, UTC)
+    planned_bytes = _link_bytes(state, _root_key_type(wanted, new, inspection.public_key))
+    carried = filter(None, new_links(state, new.root, way, now, planned_bytes=planned_bytes))
+    roots = linked_roots(state, now)
+    known = unexpired(dict.fromkeys(pem for root in roots for pem in lineage(root).above_signer), at)
+    others = unexpired((root.pem for root in roots if root.pem != new.root), at)
+    return unreachable_warning(state, beyond_reach(way.signer, carried, known, others))
+
+
+def unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the warning about listed roots (PEM) for which the chain of new leaves has no room."""
+    ids = ", ".join(root.id for root in state.roots if root.pem in unreachable)
+    if not ids:
+        return ()
+    size = f" with {CROSS_SIGNED_BYTES_MAX} bytes," if _has_mldsa(state) else ""
+    warning = (
+        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates{size} and none for these roots: {ids}; "
+        "proxies that trust only these roots reject new leaves until they have fetched the new root"
+    )
+    return (warning,)
+
+
+def _has_mldsa(state: CAState) -> bool:
+    return any(root.key_type == MLDSA for root in state.roots)
 
 
 def _removed_at(state: CAState, new: Lineage, way: Bridge, carried: Sequence[str], now: int) -> int | None:
