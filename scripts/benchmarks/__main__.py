@@ -18,6 +18,7 @@ from scripts.benchmarks import (
     grants,
     growth,
     hosts,
+    mldsa,
     overload,
     peers,
     pods,
@@ -46,6 +47,7 @@ def parse() -> argparse.Namespace:
 
     compare.add_options(add("compare", compare, seconds=3))
     fleet.add_options(add("fleet", fleet, seconds=52))
+    mldsa.add_options(add("mldsa", mldsa, seconds=3))
     revoke.add_options(add("revoke", revoke))
     waiters_options = add("waiters", waiters)
     waiters_options.add_argument("--clients", type=int, default=10_000, help="default 10000")

@@ -6,7 +6,7 @@ import json
 import re
 import shutil
 import subprocess
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -21,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from caserver.common.key_types import PrivateKey
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
@@ -88,8 +89,10 @@ class Target(Protocol):
 class CSRs:
     """A CSR for each service."""
 
-    def __init__(self, services: Sequence[str], trust_domain: str = TRUST_DOMAIN) -> None:
-        keys = [ec.generate_private_key(ec.SECP256R1()) for _ in services]
+    def __init__(
+        self, services: Sequence[str], trust_domain: str = TRUST_DOMAIN, new_key: Callable[[], PrivateKey] | None = None
+    ) -> None:
+        keys = [new_key() if new_key else ec.generate_private_key(ec.SECP256R1()) for _ in services]
         self._public_keys = {public_key_der(key.public_key()) for key in keys}
         uris = [ServiceID(trust_domain, "dc1", service).uri for service in services]
         self._texts = list(map(make_csr, keys, uris))
@@ -148,7 +151,12 @@ class Mesh:
             wait_for(f"{node.name} to accept the last token", partial(self._has_leaf, node, services[-1]))
         roots = leader.get(ROOTS).json()
         self._roots = {root["RootCert"] for root in roots["Roots"]}
-        self._csrs = CSRs(services, roots["TrustDomain"]) if signs else None
+        self._trust_domain = roots["TrustDomain"]
+        self._csrs = CSRs(services, self._trust_domain) if signs else None
+
+    def make_csrs(self, new_key: Callable[[], PrivateKey] | None) -> None:
+        """Give each client a new key, by default on P-256."""
+        self._csrs = CSRs(self._services, self._trust_domain, new_key)
 
     def _grant_names(self, leader: Node) -> None:
         config = {"LeafDNSNames": [TEMPLATE], "LeafCommonName": TEMPLATE}
@@ -263,11 +271,12 @@ def start_caserver(
     *,
     names: bool = False,
     hsm: bool = False,
+    config: Mapping[str, object] | None = None,
 ) -> Iterator[Mesh]:
     """Start three durable servers with ACLs and audit trails, without a limit of CSRs. ``program``: of a package."""
     settings = {"performance": {"raft_multiplier": 3}, "log_level": "WARN", "acl": ACL_SETTINGS}
     settings["limits"] = {"http_max_conns_per_client": 0}
-    connect = {"ca_provider": "pkcs11" if hsm else "consul", "ca_config": {"csr_max_per_second": 0}}
+    connect = {"ca_provider": "pkcs11" if hsm else "consul", "ca_config": {"csr_max_per_second": 0, **(config or {})}}
     name = "package" if program else "names" if names else "SoftHSM" if hsm else "caserver"
     with Cluster(directory, settings=settings, connect=connect) as cluster:
         if hsm:

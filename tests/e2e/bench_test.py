@@ -14,6 +14,7 @@ import pytest
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.programs import softhsm
 from tests.testkit.programs.kubernetes import missing_programs
+from tests.testkit.programs.new_openssl import needs_new_openssl
 
 
 def bench(*arguments: str) -> str:
@@ -41,6 +42,14 @@ def test_one_signer_and_two_answer_all_waiting_requests() -> None:
     _, _, *rows = bench("pods", "--requests=10", "--rounds=1").splitlines()
 
     assert [(row.split()[0], int(row.split()[-1]) >= 10) for row in rows] == [("1", True), ("2", True)]
+
+
+@needs_new_openssl
+@pytest.mark.skipif(shutil.which("wrk") is None, reason="no wrk; scripts/bench compare installs it")
+def test_leaves_below_an_mldsa_root_are_measured() -> None:
+    _, _, *rows, _ = bench("mldsa", "--rounds=1", "--seconds=1", "--connections=4", "--clients=5").splitlines()
+
+    assert [int(row[26:35]) > 0 for row in rows] == [True] * 5
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:
