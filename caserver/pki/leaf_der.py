@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import hashlib
 from datetime import UTC, datetime
-from typing import cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.common.key_types import MLDSAPrivateKey, PrivateKey
@@ -139,7 +138,7 @@ class LeafSigner:
             return self._key.sign(unsigned, _ECDSA)
         if isinstance(self._key, MLDSAPrivateKey):
             return self._key.sign(unsigned)
-        return cast("rsa.RSAPrivateKey", self._key).sign(unsigned, padding.PKCS1v15(), hashes.SHA256())
+        return self._key.sign(unsigned, padding.PKCS1v15(), hashes.SHA256())
 
 
 def is_plain_key(public_key: bytes) -> bool:
