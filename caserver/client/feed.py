@@ -16,11 +16,10 @@ from urllib.parse import urlencode
 
 import msgspec
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.grants import fetch_grants
+from caserver.client.grants import Grant, fetch_grants
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.model.answer import RootsAnswer, read_roots
 from caserver.client.model.bundles import refusal
@@ -52,7 +51,7 @@ from caserver.errors import InvalidRequest
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import REPORTER
 from caserver.pki.keys import pkcs8_pem
-from caserver.pki.post_quantum.parameters import type_and_bits
+from caserver.pki.post_quantum.parameters import SETS, type_and_bits
 from caserver.pki.spiffe import ServiceID, service_in, service_name
 
 BATCH_MAX = 100  # CSRs in one request; the limit of the API
@@ -99,16 +98,19 @@ class Feed:
         step: Step = step,
         holder: str = "",
         reporter: Reporter | None = None,
+        classical: Collection[str] = (),
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
         With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
         if the earlier identities have another one. ``holder`` names this client in plans, in place of its address.
         ``reporter`` learns each change, and ends with the feed. A service that is given by its SPIFFE ID goes by its name,
-        and gets no leaf from servers of another trust domain or datacenter.
+        and gets no leaf from servers of another trust domain or datacenter. ``classical`` names services whose keystore
+        cannot hold an ML-DSA key; they get P-256 keys, whatever their grant says.
         """
         self._given = {service_name(each): each for each in services}
         self._servers, self._step = servers, step
+        self._classical, self._declined = classical, dict[str, str]()  # by service: the granted key type in the log
         self._holder, self._reporter = {"holder": holder} if holder else {}, reporter
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         self._checked_at = now = self._now()
@@ -318,10 +320,8 @@ class Feed:
                 self._advance(None)
                 roots, services = self._usable_roots(), self._due()
             if roots is not None and services:
-                is_signed, orders = (
-                    self._order(roots, services[: _MLDSA_BATCH_MAX if roots.has_mldsa else BATCH_MAX]),
-                    orders + 1,
-                )
+                batch = services[: _MLDSA_BATCH_MAX if roots.has_mldsa else BATCH_MAX]
+                is_signed, orders = self._order(roots, batch), orders + 1
                 may_be_foreign = self.identities.trust is None and orders > 1
                 if may_be_foreign or (not is_signed and self._memory.clock.differs(self._now())):
                     self._servers.move_on()  # this server may belong to another CA, or have a wrong clock
@@ -387,12 +387,21 @@ class Feed:
                 revisions = {service: each.revision for service, each in grants.items()}
                 for service in self._memory.services.keys() - revisions.keys():  # the answer leaves them out
                     self._servers.forbidden("service:write", service)
-                self._advance(Granted(revisions, roots.grants))
+                self._advance(Granted(revisions, roots.grants, self._key_types(grants)))
         except ClientError as exc:
             self._note({_GRANTS: str(exc)})
         else:
             self._granted_to = token
             self._note({_GRANTS: ""})
+
+    def _key_types(self, grants: Mapping[str, Grant]) -> dict[str, str]:
+        """Return the parameter set of each service that needs an ML-DSA key."""
+        granted = {service: each.key_type for service, each in grants.items() if each.key_type in SETS}
+        for service in sorted(granted.keys() & self._classical):
+            if self._declined.get(service) != (key_type := granted.pop(service)):
+                self._declined[service] = key_type
+                _log.warning("%s gets P-256 keys, because its keystore cannot hold an %s key", service, key_type)
+        return granted
 
     def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
@@ -407,9 +416,9 @@ class Feed:
         path = "/v1/connect/ca/sign" + (query and f"?{query}")
         try:
             self._granted_to = self._granted_to or self._servers.log_in()
-            grants = fetch_grants(self._servers, services) if roots.has_mldsa else {}
-            key_types = {service: grants[service].key_type if service in grants else "" for service in services}
-            private_keys = {name: self._entropy.private_key(*type_and_bits(each)) for name, each in key_types.items()}
+            # If grant or root change from here on, ``_follow_grants`` finds the wrong key.
+            types = self._key_types(fetch_grants(self._servers, services)) if roots.has_mldsa else {}
+            private_keys = {each: self._entropy.private_key(*type_and_bits(types.get(each, ""))) for each in services}
             csrs = [make_csr(key, _spiffe_id(roots, service)) for service, key in private_keys.items()]
             answer = self._servers.call("PUT", path, body=msgspec.json.encode({"CSRs": csrs}))
             results = _read_signed(answer, len(csrs))
@@ -418,11 +427,6 @@ class Feed:
             self._failed(dict.fromkeys(services, str(exc)), retry_after, is_outage=is_outage(exc))
             return False
         self._note({_TOKEN: ""})
-        # A grant that changed during the order may want another key. The revision of the key makes the leaf due again.
-        results = [
-            replace(each, revision=grants[service].revision) if service in grants else each
-            for service, each in zip(services, results, strict=True)
-        ]
         return self._receive(roots, private_keys, results)
 
     def _foreign(self, roots: RootsAnswer, services: Iterable[str]) -> dict[str, str]:

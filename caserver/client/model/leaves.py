@@ -20,8 +20,9 @@ from caserver.client.model.chains import Anchors, shortened, unexpired
 from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.roots import Lost
 from caserver.client.model.trust import Stamp
-from caserver.pki.certificates import extension
+from caserver.pki.certificates import extension, public_key_der
 from caserver.pki.granted_names import host_names
+from caserver.pki.post_quantum.parameters import name_of_key
 
 _RENEW_FROM, _RENEW_SPREAD = 0.45, 0.1  # shares of a leaf's life
 _UNKNOWN_NAMING = "?"  # no answer has it
@@ -129,10 +130,13 @@ def is_outdated(held: Held, signing: Signing) -> bool:
     return Signing(_issuer(held.issued), held.stamp.naming) != signing
 
 
-def granted(service: Service, revision: str | None, window: float, now: Now) -> Service:
-    """Return the service after news of its grant. A leaf of another revision is due within the window."""
+def granted(service: Service, revision: str | None, key_type: str, window: float, now: Now) -> Service:
+    """Return the service after news of its grant. A leaf of another revision or key type is due within the window.
+
+    The revision does not show the key type, because the servers sign a classical key under any grant.
+    """
     held = service.newest
-    if held is None or revision in {None, held.stamp.revision}:
+    if held is None or revision is None or (revision, key_type) == (held.stamp.revision, _key_type(held.issued)):
         return service
     return _due_within(service, held, window, now)
 
@@ -162,6 +166,10 @@ def due_at(service: Service, lost: Lost | None, now: Now, time: float) -> float:
     if lost is not None and (left := held.issued.not_after - behind - lost.move_at) > 0:
         at = max(at, lost.move_at + held.share * min(lost.window, left / 2))
     return max(at, service.order_from)
+
+
+def _key_type(leaf: Leaf) -> str:
+    return name_of_key(public_key_der(x509.load_der_x509_certificate(leaf.chain[0])))
 
 
 def _issuer(leaf: Leaf) -> str:

@@ -37,6 +37,7 @@ class Granted(Struct, frozen=True):
 
     revisions: Mapping[str, str]  # by service; without those that the client may not have
     asked: str  # ``RootsAnswer.grants`` at the time of the question
+    key_types: Mapping[str, str] = {}  # by service: the parameter set of ML-DSA; without those that need P-256
 
 
 class Fetched(Struct, frozen=True):
@@ -245,7 +246,8 @@ def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
     # After a start, no wait is needed.
     window = memory.last_answer.window if memory.last_answer and memory.grants is not None else 0.0
     services = {
-        name: leaves.granted(each, event.revisions.get(name), window, now) for name, each in memory.services.items()
+        name: leaves.granted(each, event.revisions.get(name), event.key_types.get(name, ""), window, now)
+        for name, each in memory.services.items()
     }
     return replace(memory, services=services, grants=event.asked)
 
@@ -287,9 +289,7 @@ def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
         foreign = (name for name, each in services.items() if not (each.used and each.used.is_listed))
         services |= {name: replace(services[name], used=None, waiting=None) for name in foreign}
     for leaf in event.leaves:
-        # The client did not ask for the key type if it knew nothing of the ML-DSA root that has signed the leaf.
-        is_blind = answer is not None and answer.has_mldsa and answer.signing != event.asked
-        stamp = Stamp(event.asked.naming, "" if is_blind else event.revisions.get(leaf.service, ""))
+        stamp = Stamp(event.asked.naming, event.revisions.get(leaf.service, ""))
         service = leaves.received(services[leaf.service], leaf, stamp, now)
         if answer is not None and answer.signing != event.asked:  # perhaps the former root has signed it
             service = leaves.following(service, answer.signing, answer.window, now)

@@ -27,6 +27,7 @@ CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
 KEYSTORE, TRUSTSTORE = "keystore.p12", "truststore.p12"
 PREFIX = ".caserver-"  # of the names of versions
 VERSION = re.compile(rf"{re.escape(PREFIX)}[0-9a-f]{{16}}")
+_AWAITS_KEY = "a keystore cannot hold the ML-DSA key of this leaf; the agent orders a leaf with a P-256 key"
 _TEXTS = (CERT, KEY, ROOTS, COMBINED)
 
 Access = tuple[int | None, int | None, int]  # user, group and mode of the key
@@ -51,7 +52,7 @@ def keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, byt
     protection = BestAvailableEncryption(password)
     name, key = leaf.service.encode(), load_private_key(leaf.key, trusted=True)
     if isinstance(key, MLDSAPrivateKey):
-        raise ValueError("a keystore cannot hold an ML-DSA key")  # noqa: TRY004 - the value of the leaf is wrong
+        raise ValueError(_AWAITS_KEY)  # noqa: TRY004 - the value of the leaf is wrong
     first, *rest = read_all(leaf.chain_pem)
     roots = [
         pkcs12.PKCS12Certificate(each, f"root {number}".encode()) for number, each in enumerate(read_all(bundle.pem), 1)

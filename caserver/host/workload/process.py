@@ -480,6 +480,7 @@ class Agent:
             trust_domain=settings.trust_domain,
             holder=settings.holder,
             reporter=self._reporter,
+            classical=_with_keystores(settings),
         )
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)
@@ -540,6 +541,10 @@ class Agent:
 
 def _are_loaded(effects: Mapping[str, Effect]) -> bool:
     return all(each.obstacle != Obstacle.NOT_LOADED for each in effects.values())
+
+
+def _with_keystores(settings: Settings) -> set[str]:
+    return {each.service for each in settings.workloads if each.pkcs12_password_file and each.directory}
 
 
 def _reporter_name(settings: Settings) -> str:
