@@ -25,6 +25,7 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Held, Service, chosen
 from caserver.client.model.trust import Stamp
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.usable import library_problem
 from caserver.common.files import read_regular
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
@@ -203,6 +204,8 @@ class Directory:
             raise ValueError(f"the leaf is for service {leaf.service}, not {self._name}")
         if self._trust_domain not in ("", leaf.trust_domain):
             raise ValueError(f"the leaf has the trust domain {leaf.trust_domain}, not {self._trust_domain}")
+        if problem := library_problem(leaf):
+            raise ValueError(problem)
         tls.client_context(leaf.chain_pem, key, ca_pems=())  # OpenSSL may refuse more
         return leaf
 

@@ -24,6 +24,7 @@ from caserver.client.peers import Peers, whole_id
 from caserver.client.reports import OwnReporter
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state, write_state
+from caserver.client.usable import Usable
 from caserver.common.environment import Clock, SystemClock
 from caserver.common.text.values import is_spiffe_id
 from caserver.errors import InvalidRequest
@@ -94,19 +95,20 @@ class Identity:
             if given := " and ".join(name for name, value in others.items() if value):
                 raise ValueError(f"directory cannot be combined with {given}: the identity comes only from its files")
             source = Directory(Path(directory), service, trust_domain)
-        source = source or _source(given, socket, servers, trust_domain, state_file, timeout)
+        self._usable = usable = Usable(service)
+        source = source or _source(given, usable, socket, servers, trust_domain, state_file, timeout)
         self._service, self._source, self._process = service, source, os.getpid()
         clock = SystemClock()
         end = clock.monotonic() + timeout
-        identities = source.identities
+        identities = usable.of(source.identities)
         while service not in identities.leaves or identities.bundle is None:
             left = end - clock.monotonic()
             if left <= 0:
-                problem = source.problem(service)
+                problem = self.problem
                 source.close()
                 reason = f": {problem}" if problem else ""
                 raise ClientError(f"no certificate for service {service} within {timeout:g} seconds{reason}")
-            identities = source.wait(identities.version, left)
+            identities = usable.of(source.wait(identities.version, left))
         if is_spiffe_id(given) and (found := identities.leaves[service].spiffe_id) != named_service(given).uri:
             source.close()
             raise ClientError(f"the certificate is for {found}, not for {given}; check the ID")
@@ -114,7 +116,8 @@ class Identity:
     @property
     def problem(self) -> str:
         """Why certificate or roots cannot be renewed at present; empty if nothing is wrong."""
-        return self._source.problem(self._service)
+        self._usable.of(self._source.identities)
+        return "; ".join(filter(None, (self._usable.problem, self._source.problem(self._service))))
 
     def context(self, *, peers: str | Collection[str] = (), any_service: bool = False) -> ssl.SSLContext:
         """Return a TLS context that accepts only these services, or any service of the trust domain.
@@ -136,7 +139,7 @@ class Identity:
     def _newest(self) -> Identities:
         if os.getpid() != self._process:
             raise RuntimeError("only the parent of a forked process renews the identity: make one in each process")
-        return self._source.identities
+        return self._usable.of(self._source.identities)
 
     def __enter__(self) -> Self:
         return self
@@ -148,8 +151,8 @@ class Identity:
 class _ReportingFeed(Feed):
     """A feed that tells the servers that its identity is in effect, and when it ends."""
 
-    def __init__(self, servers: Servers, service: str, **options: Any) -> None:
-        self._own = OwnReporter(servers)
+    def __init__(self, servers: Servers, service: str, usable: Usable, **options: Any) -> None:
+        self._own = OwnReporter(servers, usable)
         super().__init__(servers, [service], reporter=self._own, **options)
 
     def close(self) -> None:
@@ -166,7 +169,13 @@ def _name(given: str) -> str:
 
 
 def _source(
-    service: str, socket: str, servers: Sequence[str], trust_domain: str, state_file: str | Path, timeout: float
+    service: str,
+    usable: Usable,
+    socket: str,
+    servers: Sequence[str],
+    trust_domain: str,
+    state_file: str | Path,
+    timeout: float,
 ) -> Source:
     if not servers:
         socket = socket or os.environ.get("SPIFFE_ENDPOINT_SOCKET", "")
@@ -174,26 +183,29 @@ def _source(
         saved = read_state(Path(state_file)) if state_file else None
         if saved and saved.trust and trust_domain not in ("", saved.trust.trust_domain):
             saved = None
+        if saved:
+            usable.of(saved)  # the first answer may replace its leaf at once
         feed = _ReportingFeed(
             Servers.from_environ(os.environ, servers),
             service,
+            usable,
             start_with=saved,
             trust_domain=trust_domain,
-            subscribers=[partial(_save, Path(state_file).absolute())] if state_file else [],
+            subscribers=[partial(_save, Path(state_file).absolute(), usable)] if state_file else [],
         )
         if service_name(service) in feed.identities.leaves:  # its root may be withdrawn by now
             feed.catch_up(min(timeout, CATCH_UP_WITHIN))
         return feed
     from caserver.client.workload_api import WorkloadAPI  # noqa: PLC0415 - loads the gRPC library
 
-    return WorkloadAPI(socket, trust_domain)
+    return WorkloadAPI(socket, trust_domain, subscribers=[usable.of])
 
 
-def _save(path: Path, identities: Identities) -> None:
+def _save(path: Path, usable: Usable, identities: Identities) -> None:
     if identities.trust is None:  # until the first leaf, the file may hold an identity that still works
         return
     try:
-        write_state(path, identities)
+        write_state(path, usable.of(identities))
     except OSError as exc:
         _log.warning("cannot write the state file %s: %s", path, exc)
 

@@ -29,6 +29,7 @@ from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.leaves import is_outdated
 from caserver.client.model.step import Memory
 from caserver.client.servers import Servers, is_outage
+from caserver.client.usable import Usable
 from caserver.common.backoff import Backoff
 from caserver.pki.effect_report import (
     DUE_MAX,
@@ -126,6 +127,7 @@ class Reporter:
             if (version, effects) != (self._effects_version, self._effects):
                 self._effects_version, self._effects = version, effects
                 self._changed.notify_all()
+                self._take_part()
 
     def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
         """Take the state of the feed. ``failing`` are the services whose last order has failed."""
@@ -145,17 +147,28 @@ class Reporter:
             if roots is not None and not self._has_started:
                 self._has_started = True
                 self._servers.runtime.start_thread(self._run, THREAD)
-            if roots is not None and roots.trial:
-                self._take_part(roots.trial)
+            self._take_part()
 
-    def _take_part(self, trial_id: str) -> None:
-        """Begin a trial for the services that have not had it."""
-        services = [each for each in self._supplies if self._trials.get(each) != trial_id]
-        if services and self._judge is not None:
+    def _take_part(self) -> None:
+        """Begin the open trial for the services that have not had it.
+
+        Just after a start or a reload, the owner may have no check yet, or a program may still wait for its files.
+        """
+        trial_id = self._roots.trial if self._roots else ""
+        if not trial_id or self._judge is None or self._closed or self._effects_version < self._version:
+            return
+        settled = {name for name, each in self._effects.items() if each.obstacle or not each.is_pending}
+        if services := [each for each in self._supplies if each in settled and self._trials.get(each) != trial_id]:
             from caserver.client.post_quantum import runs  # noqa: PLC0415 - most clients never see a trial
 
             self._trials |= dict.fromkeys(services, trial_id)
-            runs.start(self._servers, services, self._judge, partial(self._note_verdict, trial_id))
+            done, is_open = partial(self._note_verdict, trial_id), partial(self._is_open, trial_id)
+            runs.start(self._servers, services, self._judge, done, is_open)
+
+    def _is_open(self, trial_id: str) -> bool:
+        """Return whether a verdict may still count. While the servers fail, that is unknown."""
+        with self._changed:
+            return not self._closed and (self._roots is None or self._roots.trial == trial_id)
 
     def _note_verdict(self, trial_id: str, service: str, verdict: str) -> None:
         with self._changed:
@@ -271,21 +284,26 @@ class Reporter:
 class OwnReporter(Reporter):
     """Reports for a program that uses the identities of its own feed, so the newest ones are always in effect."""
 
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: Servers, usable: Usable | None = None) -> None:
+        """With ``usable``, the program keeps its former leaf while it cannot use the newest one."""
         super().__init__(
             servers, servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex(), is_transient=True, judge=_own_verdict
         )
         self._histories: dict[str, History] = {}
-        self._process = os.getpid()
+        self._process, self._usable = os.getpid(), usable
 
     def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
         """Take the state of the feed."""
-        identities, effects = memory.identities, dict.fromkeys(memory.services, Effect())
+        identities = self._usable.of(memory.identities) if self._usable else memory.identities
+        obstacle = Obstacle.OLD_LIBRARY if self._usable and self._usable.problem else None
+        effects = dict.fromkeys(memory.services, Effect(obstacle=obstacle))
         for name, leaf in identities.leaves.items():
             if identities.bundle is not None:
                 history = self._histories.setdefault(name, History())
                 history.add(leaf, identities.bundle)
-                effects[name] = Effect(*history.oldest([history.chain], [history.roots]), confirmed=True)
+                effects[name] = Effect(
+                    *history.oldest([history.chain], [history.roots]), confirmed=True, obstacle=obstacle
+                )
         with self._changed:
             self.update(identities.version, effects)
             super().follow(memory, now, failing=failing, is_connected=is_connected)

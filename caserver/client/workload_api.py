@@ -6,7 +6,7 @@ import asyncio
 import logging
 import re
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -46,13 +46,18 @@ class WorkloadAPI:
     The workload agent decides which services there are, and their trust domain unless ``trust_domain`` names it.
     """
 
-    def __init__(self, address: str, trust_domain: str = "") -> None:
-        """Start the thread. ``address`` is the value of SPIFFE_ENDPOINT_SOCKET; ClientError if it is invalid."""
+    def __init__(
+        self, address: str, trust_domain: str = "", *, subscribers: Iterable[Callable[[Identities], object]] = ()
+    ) -> None:
+        """Start the thread. ``address`` is the value of SPIFFE_ENDPOINT_SOCKET; ClientError if it is invalid.
+
+        The thread calls ``subscribers`` with each snapshot. They must return at once.
+        """
         if (found := _ADDRESS.fullmatch(address)) is None:
             raise ClientError(f'the socket of the workload agent is "{address}"; write it as {SCHEME}/absolute/path')
         self._path, self._trust_domain = found[1], trust_domain
         self.identities = Identities()  # the newest snapshot
-        self._problem = ""
+        self._problem, self._subscribers = "", tuple(subscribers)
         self._changed = SteadyCondition()  # guards everything above
         self._closed = False
         self._loop = asyncio.new_event_loop()
@@ -155,6 +160,8 @@ class WorkloadAPI:
             if (bundle, leaves, bundles) == (before.bundle, before.leaves, before.bundles):
                 return
             self.identities = Identities(before.version + 1, bundle, leaves, bundles=bundles)
+            for callback in self._subscribers:
+                callback(self.identities)
             self._changed.notify_all()
 
 

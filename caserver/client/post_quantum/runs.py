@@ -7,38 +7,45 @@ from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 
 import msgspec
 
-from caserver.client.client import ClientError
+from caserver.client.client import ClientError, UnexpectedResponse
 from caserver.client.servers import Servers, is_outage
+from caserver.common.backoff import Backoff
 from caserver.pki.post_quantum.trial import PATH, Judge, Trial, TrialAnswer, Verdict
 
 THREAD = "caserver trial"
 _THREADS_MAX = 8  # a program that refuses nobody costs a second for each handshake
-_PAUSES = (0.0, 1.0, 2.0, 4.0)  # seconds before each request for the chains
+_RETRY = (0.5, 4.0)  # seconds until the first and the last repetition of a request for the chains
 
 _log = logging.getLogger("caserver.client")
 
 
-def start(servers: Servers, services: Collection[str], judge: Judge, done: Callable[[str, Verdict], object]) -> None:
-    """Call ``done`` with the verdict for each service. Without the chains, there is none."""
-    servers.runtime.start_thread(partial(_run, servers, deque(sorted(services)), judge, done), THREAD)
+def start(
+    servers: Servers,
+    services: Collection[str],
+    judge: Judge,
+    done: Callable[[str, Verdict], object],
+    is_open: Callable[[], bool],
+) -> None:
+    """Call ``done`` with the verdict for each service, as long as the trial ``is_open``. Without the chains, there is none."""
+    waiting = deque(sorted(services))
 
-
-def _run(servers: Servers, waiting: deque[str], judge: Judge, done: Callable[[str, Verdict], object]) -> None:
-    if (trial := _fetch(servers)) is None:
-        return
-
-    def work() -> None:
-        while (service := _next(waiting)) is not None:
+    def work(trial: Trial) -> None:
+        while is_open() and (service := _next(waiting)) is not None:
             verdict = judge(service, trial)
             _log.info("the trial of %s chains for %s has the result %s", trial.root, service, verdict)
             done(service, verdict)
 
-    for _ in range(min(_THREADS_MAX, len(waiting)) - 1):
-        servers.runtime.start_thread(work, THREAD)
-    work()
+    def run() -> None:
+        if (trial := _fetch(servers, is_open)) is not None:
+            for _ in range(min(_THREADS_MAX, len(waiting)) - 1):
+                servers.runtime.start_thread(partial(work, trial), THREAD)
+            work(trial)
+
+    servers.runtime.start_thread(run, THREAD)
 
 
 def _next(waiting: deque[str]) -> str | None:
@@ -47,16 +54,18 @@ def _next(waiting: deque[str]) -> str | None:
     return None
 
 
-def _fetch(servers: Servers) -> Trial | None:
-    resting, problem = servers.runtime.condition(), ""
-    for pause in _PAUSES:
-        with resting:
-            resting.wait(pause)
+def _fetch(servers: Servers, is_open: Callable[[], bool]) -> Trial | None:
+    resting, backoff = servers.runtime.condition(), Backoff(*_RETRY, servers.runtime.entropy)
+    while is_open():
         try:
-            return msgspec.json.decode(servers.call("GET", PATH, is_awaited=False).body, type=TrialAnswer).trial
+            # As with a report, leaving the server here would also end an order.
+            answer = servers.call("GET", PATH, is_awaited=False, may_move=False)
+            return msgspec.json.decode(answer.body, type=TrialAnswer).trial
         except (ClientError, ValueError) as exc:
-            problem = str(exc)
-            if not (isinstance(exc, ClientError) and is_outage(exc)):
-                break
-    _log.info("cannot take part in the trial of ML-DSA chains: %s", problem)
+            is_busy = isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.TOO_MANY_REQUESTS
+            if not (is_busy or (isinstance(exc, ClientError) and is_outage(exc))):
+                _log.warning("cannot take part in the trial of ML-DSA chains: %s", exc)
+                return None
+        with resting:
+            resting.wait(backoff.next())
     return None

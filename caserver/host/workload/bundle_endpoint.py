@@ -16,12 +16,15 @@ from msgspec import Struct
 
 from caserver.client.client import Answer, ClientError
 from caserver.client.leaf import Identities
+from caserver.client.usable import library_problem
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Workers
 from caserver.common.net.listening import Listening
 from caserver.host.workload.attestation import Source
 from caserver.host.workload.pages import LIMITS, TEXT, Reply, serve_replies
 from caserver.pki import tls
+from caserver.pki.certificates import uses_mldsa
+from caserver.pki.keys import encode_pem
 
 PATH = "/.well-known/spiffe-bundle"
 FRESH = 1.0  # seconds for which an answer or a failure is reused
@@ -70,8 +73,11 @@ class BundleEndpoints:
         while True:
             known = self._source.identities
             if (leaf := known.leaves.get(service)) and leaf != presented:
-                context = tls.server_context(leaf.chain_pem, leaf.key, require_client=False, minimum=tls.TLS12)
-                listening.renew(limits=LIMITS, tls=context)
+                if problem := library_problem(leaf):
+                    _log.warning("the bundle endpoint cannot use the new leaf", service=service, error=problem)
+                else:
+                    context = tls.server_context(leaf.chain_pem, leaf.key, require_client=False, minimum=tls.TLS12)
+                    listening.renew(limits=LIMITS, tls=context)
                 presented = leaf
             await self._source.changed(known.version)
 
@@ -114,6 +120,8 @@ def _checked(body: bytes, known: Identities, served: tuple[str, int]) -> tuple[b
     ours, trust = known.bundle, known.trust
     if ours is None or {each for key in document.keys for each in key.x5c}.isdisjoint(ours.roots):
         raise ClientError("the bundle of the server has no root that this agent trusts")
+    if any(uses_mldsa(encode_pem("CERTIFICATE", each)) for each in ours.roots):  # only a server that lags answers then
+        raise ClientError("the bundle of the server omits an ML-DSA root, for which the SPIFFE bundle has no form")
     if served[0] == ours.trust_domain and document.spiffe_sequence < served[1]:
         raise ClientError(
             f"the bundle of the server has the sequence number {document.spiffe_sequence}, after {served[1]}"

@@ -27,6 +27,7 @@ from caserver.client.effect import Chain, Roots, Tags, path_of
 from caserver.client.leaf import Leaf
 from caserver.client.model.leaves import names_of
 from caserver.client.probe import Handshake, UnusableIdentity
+from caserver.client.usable import library_problem
 from caserver.common.awaiting import wait_at_most
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Workers
@@ -215,14 +216,14 @@ class Check:
 
     # -- in a worker thread
 
-    def verdict(self, trial: Trial) -> Verdict:
-        """Return whether the program would accept the chains of a trial."""
+    def verdict(self, trial: Trial, leaf: Leaf | None) -> Verdict:
+        """Return whether the program would accept the chains of a trial. ``leaf`` has the names of its service."""
         from caserver.client.post_quantum.programs import verdict_of_program  # noqa: PLC0415 - a trial is rare
 
-        if (given := self._given) is None:
+        if leaf is None:
             return Verdict.NO_HANDSHAKE
-        shake = partial(self._probe.shake, _server_name(given.leaf, self._workload), waits=True)
-        return verdict_of_program(shake, trial, given.leaf.spiffe_id)
+        shake = partial(self._probe.shake, _server_name(leaf, self._workload), waits=True)
+        return verdict_of_program(shake, trial, leaf.spiffe_id)
 
     def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
         """Return the chain that the program serves, and whether it has exactly the given roots.
@@ -244,7 +245,9 @@ class Check:
                 is_proof = bool(peer_roots.only_below(gone, roots, earlier))
                 accepts = partial(self._accepts, name)
                 has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
-        except (OSError, ValueError, UnusableIdentity) as exc:
+        except UnusableIdentity as exc:
+            return _Sight(error=library_problem(leaf) or str(exc))
+        except (OSError, ValueError) as exc:
             return _Sight(error=str(exc))
         return _Sight(chain, has_roots, is_proof=is_proof)
 

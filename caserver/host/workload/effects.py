@@ -103,7 +103,8 @@ class Effects:
     def verdict(self, service: str, trial: Trial) -> Verdict:
         """Return whether the program of a service would accept the chains of a trial. Another thread calls this."""
         checks = (check for each, (check, _) in self._checks.copy().items() if each.service == service)
-        return next((check.verdict(trial) for check in checks), Verdict.NO_CHECK)
+        leaf = self._identities.leaves.get(service)  # not that of the files: the program runs also if they are damaged
+        return next((check.verdict(trial, leaf) for check in checks), Verdict.NO_CHECK)
 
     async def run(self, publish: Callable[[int, Mapping[str, Effect]], object]) -> None:
         """Call ``publish`` with the version of the identities and the effects after each change, until cancelled."""

@@ -54,7 +54,7 @@ def settings_of(workloads, address="", **flags):
 
 
 @asynccontextmanager
-async def running(ca, directory, clock=None, **web):
+async def running(ca, directory, /, clock=None, **web):
     workloads = {"web": {"socket": str(directory / "web"), **web}, "db": {"socket": str(directory / "db")}}
     with serving(ca) as address:
         settings = settings_of(workloads, address)

@@ -66,6 +66,8 @@ class FakeCA:
         self.window = 30  # seconds
         self.domains: tuple[str, ...] = ()  # of the DNS names of leaves
         self.revisions: dict[str, str] = {}  # of the grants, by service
+        self.key_types: dict[str, str] = {}  # the same
+        self.before_order: Callable[[], object] = lambda: None  # runs when CSRs have arrived
         self.refusals: dict[str, Refusal] = {}  # by path
         self.routes: dict[str, Callable[[bytes, str], bytes | Refusal]] = {GRANTS: self._grants}  # get body and token
         self.signs_for: dict[str, str] = {}  # service -> the one whose leaf it gets
@@ -176,12 +178,14 @@ class FakeCA:
             self.wake()
 
     def grant_of(self, service: str) -> dict[str, str]:
-        return {"Service": service, "Revision": self.revisions.get(service, "")}
+        key_type = {"KeyType": self.key_types[service]} if service in self.key_types else {}
+        return {"Service": service, "Revision": self.revisions.get(service, ""), **key_type}
 
     def _grants(self, body: bytes, _token: str) -> bytes:
         return json.dumps([*map(self.grant_of, json.loads(body)["Services"])]).encode()
 
     def sign(self, csrs: list[str]) -> list[dict[str, Any]]:
+        self.before_order()
         named = [read_csr(csr, trust_domain=self.trust_domain, datacenter=DATACENTER) for csr in csrs]
         self.orders.append([each.service_id.service for each in named])
         now, active = self.clock.now(), self.roots[-1]

@@ -33,6 +33,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
     ),
     Obstacle.SOCKET_FAILED: ("its agent cannot open the socket", f"repair the directory of the socket; {_LOG}"),
     Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),
+    Obstacle.OLD_LIBRARY: (
+        "its Python cannot use a chain with ML-DSA",
+        "run the program on a Python with OpenSSL 3.5 or later",
+    ),
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
         "read the log of the program, and correct its configuration or the command exec; or restart the program",
