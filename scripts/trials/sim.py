@@ -11,6 +11,7 @@
     scripts/sim --seeds 1-500 --mesh           run servers and workload agents through months; lists all failing seeds
     scripts/sim --seeds 1-500 --mesh --pods    add a Kubernetes with two signers and pods
     scripts/sim --seeds 1-500 --mesh --partners    run two meshes that federate, with JWT-SVIDs
+    scripts/sim --seeds 1-500 --mesh --post-quantum    go to ML-DSA and back, with some programs that lack it
 
 A violation prints the command that repeats the run exactly, and the exit code is 1.
 """
@@ -56,6 +57,7 @@ def parse(bugs: list[str]) -> argparse.Namespace:
     parser.add_argument("--mesh", action="store_true", help="simulate a mesh with workload agents instead of Raft")
     parser.add_argument("--pods", action="store_true", help="with --mesh, simulate pods and their signers, too")
     parser.add_argument("--partners", action="store_true", help="with --mesh, simulate two clusters that federate")
+    parser.add_argument("--post-quantum", action="store_true", help="with --mesh, go to ML-DSA and back")
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 4, 5), help="default 3; with --members it depends on the seed"
     )
@@ -87,7 +89,10 @@ def run_meshes(options: argparse.Namespace) -> int:
     """Run ``tests/sim/mesh`` with all seeds."""
     if options.pods and options.partners:
         sys.exit("--pods cannot be used with --partners")
-    package = "tests.sim.mesh" + ".pods" * options.pods + ".partners" * options.partners
+    if options.post_quantum and (options.pods or options.partners or options.hsm):
+        sys.exit("--post-quantum cannot be used with --pods, --partners or --hsm")
+    variant = "pods" * options.pods + "partners" * options.partners + "post_quantum" * options.post_quantum
+    package = f"tests.sim.mesh.{variant}".removesuffix(".")
     plan, world = import_module(f"{package}.plan"), import_module(f"{package}.world")
     bugs = import_module("tests.sim.mesh.planted").PLANTED | import_module(f"{package}.planted").PLANTED
     if options.nodes or options.years or options.members or options.plant not in (None, *bugs):
@@ -111,7 +116,7 @@ def run_meshes(options: argparse.Namespace) -> int:
     )
     if failed:
         bug = f" --plant {shlex.quote(options.plant)}" if options.plant else ""
-        flags = " --pods" * options.pods + " --partners" * options.partners + " --hsm" * options.hsm + bug
+        flags = f" --{variant.replace('_', '-')}" * bool(variant) + " --hsm" * options.hsm + bug
         print(f"repeat with: scripts/sim --mesh --seed {failed[0]} --steps {steps}{flags} --trace trace.txt")
     return 1 if failed else 0
 
@@ -121,14 +126,16 @@ def main() -> int:
     from tests.sim.mesh.partners.planted import PLANTED as IN_PARTNERS  # noqa: PLC0415 - after fix_hashes
     from tests.sim.mesh.planted import PLANTED as IN_MESH  # noqa: PLC0415 - after fix_hashes
     from tests.sim.mesh.pods.planted import PLANTED as IN_PODS  # noqa: PLC0415 - after fix_hashes
+    from tests.sim.mesh.post_quantum.planted import PLANTED as IN_MLDSA  # noqa: PLC0415 - after fix_hashes
     from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES, PLANTED_IN_HSM  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
     bugs = PLANTED | PLANTED_IN_CHANGES | PLANTED_IN_HSM
-    options = parse([*bugs, *IN_MESH, *IN_PODS, *IN_PARTNERS])
+    options = parse([*bugs, *IN_MESH, *IN_PODS, *IN_PARTNERS, *IN_MLDSA])
     options.pods |= options.plant in IN_PODS
     options.partners |= options.plant in IN_PARTNERS
-    if options.mesh or options.pods or options.partners or options.plant in IN_MESH:
+    options.post_quantum |= options.plant in IN_MLDSA
+    if options.mesh or options.pods or options.partners or options.post_quantum or options.plant in IN_MESH:
         return run_meshes(options)
     members = options.members or options.plant in PLANTED_IN_CHANGES
     if options.years:

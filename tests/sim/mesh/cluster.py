@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caserver.common.environment import InlineWorkers, release
 from caserver.common.net.listening import Limits
 from caserver.errors import CaserverError, CommitUnknown, NotLeader
+from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.server.api.http.front import Connection, Entrance, Front
 from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.serving.responder import Responder
@@ -48,6 +49,7 @@ URLS = tuple(f"https://{name}:8501" for name in NAMES)
 MANAGEMENT = "11111111-2222-3333-4444-555555555555"
 SECRET = bytes(range(32))
 KEYRING = Keyring([SECRET])
+_LIBRARY = TLSLibrary("OpenSSL 3.5.0", has_mldsa=True)
 _ELECTION = (0.3, 3.0)  # seconds
 _SETTINGS = f"""
 ports {{ https = 8501 }}
@@ -184,6 +186,7 @@ class Server:
                 "pkcs11": self.module.factory(self.clock, entropy),
             },
             initial=parse_initial("pkcs11" if world.plan.hsm else None, world.plan.ca_config),
+            tls_library=lambda: _LIBRARY,
         )
         responder = Responder(self._server.node, hosts=Hosts(), restrictions=Restrictions(), rate=0)
         self._front = Front(responder.begin, clock=self.clock, idle_seconds=60)

@@ -23,11 +23,11 @@ from caserver.host.workload.settings import Settings, read_settings
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import URLS
 from tests.sim.mesh.network import Uplink
-from tests.sim.mesh.services import Service
 from tests.sim.mesh.threads import Condition, Lock, Workers, in_thread
 from tests.sim.mesh.verifiers import Certificates, certificate, from_pem
 
 if TYPE_CHECKING:
+    from caserver.host.workload.check import Prober
     from tests.sim.mesh.world import World
 
 _RESTART = 5.0  # seconds until the service manager starts an agent that has failed
@@ -48,7 +48,7 @@ class Host:
         self.given = set(services)  # by the operator
         self.id = ""  # of its latest join string
         self.accessor = ""  # of its token
-        self.programs = {each: Service(world, self, each) for each in services}
+        self.programs = {each: world.service_kind(world, self, each) for each in services}
         self.is_full = False  # its disk
         self.disk = world.directory / name
         self.disk.mkdir()
@@ -114,7 +114,7 @@ class Host:
             lock=Lock,
             client=self.uplink.client,
         )
-        machine = Machine(runtime, Workers(self._disk_space), self._execute, lambda _: None, self._feed)
+        machine = Machine(runtime, Workers(self._disk_space), self._execute, lambda _: None, self._feed, self._probe)
         while self.agent is None:
             try:
                 settings = await first_join(self._settings(), machine)
@@ -128,6 +128,12 @@ class Host:
     def _feed(self, servers: Servers, *args: Any, **options: Any) -> Feed:
         self.servers = servers
         return self._world.parts.feed(servers, *args, subscribers=[lambda _: self._world.look_soon()], **options)
+
+    def _probe(self, address: tuple[str, int]) -> Prober:
+        program = next(
+            each for each in self.programs.values() if each.settings.get("check") == "{}:{}".format(*address)
+        )
+        return self._world.parts.probe(program)
 
     def _disk_space(self) -> AbstractContextManager[None]:
         return _no_space() if self.is_full else nullcontext()
@@ -170,6 +176,6 @@ def _no_space() -> Iterator[None]:
 def read(path: str) -> str:
     descriptor = os.open(path, os.O_RDONLY)  # several times as fast as pathlib
     try:
-        return os.read(descriptor, 1 << 16).decode()
+        return os.read(descriptor, 1 << 17).decode()
     finally:
         os.close(descriptor)

@@ -31,6 +31,7 @@ from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.plan import Episode, Plan
 from tests.sim.mesh.programs import Programs
 from tests.sim.mesh.revocations import Revocations
+from tests.sim.mesh.services import Service
 from tests.sim.mesh.threads import block, in_thread
 from tests.sim.mesh.witness import NOTICE, Witness
 from tests.testkit.doubles.fakes import SeededEntropy
@@ -55,6 +56,7 @@ class Parts:
     link: Callable[[Any], Any] = lambda link: link  # of a signer to Kubernetes
     command: Callable[[Any], Any] = lambda command: command  # on its way into the log
     revoke: Callable[..., Run] = Run
+    probe: Callable[[Any], Any] = lambda program: program  # of ``check``
 
 
 @dataclass(frozen=True)
@@ -71,6 +73,7 @@ class Report:
 
 class World:
     witness_kind: Callable[[Any], Witness] = Witness
+    service_kind: Callable[..., Service] = Service
     secret = SECRET  # the first one of its cluster
 
     def __init__(self, plan: Plan, parts: Parts, loop: MeshLoop, directory: Path) -> None:
