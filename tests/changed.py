@@ -60,6 +60,10 @@ TESTS = {
     "caserver/host/signer/* caserver/*pod*": _PODS,
     "caserver/host/workload/*": f"{_MESH} features/holders cluster/workload* cluster/join* fault/mesh* e2e/check* e2e/examples*",
     "caserver/client/*": f"{_MESH} cluster/workload* e2e/python_examples* e2e/fortnight*",
+    "caserver/*post_quantum* caserver/client/* caserver/host/workload/*": (
+        "sim/mesh/post_quantum features/post_quantum/hosts*"
+    ),
+    "caserver/*/algorithms.py caserver/*/leaf_contents.py": "cluster/former_holders*",
     "caserver/*/chain_proof.py": "contract/pki/company_chains*",
     "caserver/pki/*": f"{_MESH} fault/company_root* e2e/fortnight*",
     "caserver/cli/* caserver/commands.py": "cluster/manual* cluster/guides* cluster/tutorial* cluster/doctor* e2e/story*",
