@@ -121,6 +121,7 @@ def partner_row(partner: Any) -> Row:
 def grant_row(grant: Any) -> Row:
     """Return the row of a grant."""
     facts = (*grant["DNSNames"], *grant["IPAddresses"], *([f"TTL {grant['TTL']}"] if grant["TTL"] else ()))
+    facts += (f"key type {grant['KeyType']}",) if "KeyType" in grant else ()
     return Row("grant", grant["Service"], ", ".join(facts), grant)
 
 

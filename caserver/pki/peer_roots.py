@@ -17,10 +17,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from caserver.common.text.fields import Secret
 from caserver.common.text.forms import certificates
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import generated_names, load_certificate, uri_sans
+from caserver.pki.certificates import generated_names, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.checks import Check
 from caserver.pki.diagnosis import Root, TrustBundle
+from caserver.pki.post_quantum.parameters import SETS, name_of_key
+from caserver.pki.post_quantum.trial import offered_schemes
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 Credential = tuple[Chain, Secret]  # with its key
@@ -70,7 +72,20 @@ def check_peer_roots(
     unknown = Check(
         _NAME, "not checked: the service does not show whether it has the active root", remedy, is_warning=True
     )
-    return list({"active": unknown, **found}.values())
+    return [*{"active": unknown, **found}.values(), *_check_algorithm(active, request)]
+
+
+def _check_algorithm(active: Root, request: bytes) -> list[Check]:
+    """Warn if a server may lack the algorithm of an ML-DSA root. It can name such a root, and still reject every new leaf."""
+    name = name_of_key(public_key_der(load_certificate(active.pem)))
+    if not name or SETS[name].scheme in offered_schemes(request, for_certificates=True):
+        return []
+    problem = f"the service does not offer {name}, so it may reject every leaf of the active {active}"
+    return [
+        Check(
+            "algorithm", problem, f"to find out, repeat the command with only -tls and -trial={name}", is_warning=True
+        )
+    ]
 
 
 def without_roots(served: Chain, given: Chain, roots: Chain) -> Chain:

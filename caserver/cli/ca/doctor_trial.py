@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from msgspec.json import decode
@@ -9,7 +10,6 @@ from msgspec.json import decode
 from caserver.cli.flags import CommandFailed
 from caserver.client.post_quantum.programs import Shake, verdict_of_program
 from caserver.pki.checks import Check
-from caserver.pki.diagnosis import check_connection
 from caserver.pki.post_quantum.library import own_library
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, NEWER_LIBRARY
 from caserver.pki.post_quantum.trial import DOUBTS, PATH, REFUSALS, Trial, TrialAnswer, Verdict
@@ -31,8 +31,8 @@ def fetch_trial(api: API, root: str, leaf: str) -> Trial:
     return trial
 
 
-def check_trial(shake: Shake, trial: Trial, address: str) -> Check:
-    """Present the chains to a program. Only a refusal or a failed connection fails the check."""
+def check_trial(shake: Shake, trial: Trial, address: str, explain: Callable[[OSError, str], Check]) -> Check:
+    """Present the chains to a program. Only a refusal or a failed connection fails the check; ``explain`` describes the latter."""
     seen: list[Handshake] = []
 
     def noting(chain: str, key: Secret) -> Handshake:
@@ -56,5 +56,5 @@ def check_trial(shake: Shake, trial: Trial, address: str) -> Check:
         remedy = f"try a port that verifies clients, or look up its TLS library. {KNOWN_VERSIONS}"
         return Check(_NAME, f"{address} is unchecked: {DOUBTS[verdict]}", remedy, is_warning=True)
     error = seen[-1].error if seen else None
-    failure = check_connection(error or OSError("no readable answer"), address)
+    failure = explain(error or OSError("no readable answer"), address)
     return Check(_NAME, f"{address} is unchecked: {failure.result}", failure.remedy)

@@ -13,6 +13,7 @@ from caserver.common.key_types import MLDSA_KEYS
 from caserver.common.text.fields import Secret
 from caserver.pki import tls
 from caserver.pki.csr import make_csr
+from caserver.pki.keys import encode_pem
 from caserver.pki.post_quantum.library import TLSLibrary, has_mldsa
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from tests.contract.acl_world import get, put
@@ -171,3 +172,36 @@ async def test_doctor_and_the_ca_agree_about_an_mldsa_csr(fleet, run, tmp_path):
     await to_mldsa(fleet, LeafKeyType="mldsa-65")
     read(await with_trial(fleet, "PUT", f"{CA}/service/db", {"KeyType": "ec"}))
     assert [await is_signed(*each) for each in (("web", 65), ("web", 44), ("db", 65))] == [True, False, False]
+
+
+async def test_doctor_reads_a_key_with_seed_and_expanded_key_as_openssl_writes_it(fleet, run, tmp_path):
+    def element(tag, content):
+        return bytes([tag, len(content)]) + content
+
+    await to_mldsa(fleet, LeafKeyType="mldsa-44")
+    uri = f"spiffe://{fleet.state.trust_domain}/ns/default/dc/dc1/svc/web"
+    (tmp_path / "csr").write_text(make_csr(MLDSA_KEYS[44].from_seed_bytes(bytes(32)), uri))
+    for seed, result in (
+        (bytes(32), "OK key the private key fits"),
+        (b"1" * 32, "FAIL key the private key does not fit"),
+    ):
+        both = element(0x30, element(4, seed) + element(4, b"expanded"))
+        der = element(0x30, bytes.fromhex("020100300b0609608648016503040311") + element(4, both))
+        (tmp_path / "key").write_text(encode_pem("PRIVATE KEY", der))
+
+        assert lines(await run(f"doctor -csr={tmp_path}/csr -key={tmp_path}/key", None), "key") == [result]
+
+
+async def test_a_program_without_mldsa_gets_a_warning_below_an_mldsa_root(fleet, run):
+    async with program(fleet) as address:
+        before = await run(f"doctor -tls={address}", None)
+        await to_mldsa(fleet)
+        after = await run(f"doctor -tls={address}", None)
+
+    assert ["does not offer mldsa-65" in each for each in (before, after)] == [False, not has_mldsa()]
+
+
+async def test_review_shows_the_key_type_of_a_grant(run):
+    await run("services set db -key-type=ec")
+
+    assert "key type ec" in await run("review", None)
