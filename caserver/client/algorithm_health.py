@@ -42,6 +42,12 @@ def check_signatures(found: Any) -> list[Check]:
     return [Check(_SIGNATURES, _protection(found)), *lacking]
 
 
+def check_bundle_form(found: Any) -> list[Check]:
+    """Warn if the key type of a root keeps it from partners."""
+    problem, _, remedy = found.get("BundleProblem", "").partition("; ")
+    return [Check("partners", problem, remedy, is_warning=True)] if problem else []
+
+
 def _protection(found: Any) -> str:
     if not found["Root"]:
         return "not post-quantum: the active root is classical, and an ML-DSA root is still trusted"

@@ -18,7 +18,7 @@ from caserver.cli.output import server_now
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse, ca_health
-from caserver.client.algorithm_health import check_key_exchange, check_signatures
+from caserver.client.algorithm_health import check_bundle_form, check_key_exchange, check_signatures
 from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation
 from caserver.client.refusals import is_unknown_token
 from caserver.pki.checks import Check, check_clock, check_service_names
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from caserver.pki.diagnosis import TrustBundle
 
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
+_P224 = 224  # as PrivateKeyBits
 _REPORTS = "the reports of workload agents"
 _REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
 ALGORITHMS = "/v1/connect/ca/algorithms"
@@ -93,12 +94,14 @@ class Checkup:
         ]
 
     def _check_algorithms(self, *, with_key_exchange: bool) -> list[Check]:
-        if self.refusal or not (with_key_exchange or self.has_mldsa_root):
+        has_p224_root = any(each.get("PrivateKeyBits") == _P224 for each in self.roots.json()["Roots"])
+        if self.refusal or not (with_key_exchange or self.has_mldsa_root or has_p224_root):
             return []
         found = self._optional(ALGORITHMS, stale="")
         return [
             *([check_key_exchange(found)] if with_key_exchange else ()),
             *(check_signatures(found) if self.has_mldsa_root else ()),
+            *check_bundle_form(found),
         ]
 
     def _check_chains(self) -> Check:

@@ -16,6 +16,7 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.output import as_json, emit, format_flag, server_now, table, warn
 from caserver.cli.results import show_data
+from caserver.pki import omitted_roots
 
 _PARTNERS = "/v1/connect/ca/partners"
 _FORMAT = format_flag("text", "json")
@@ -45,7 +46,10 @@ def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    emit(as_json(API(parsed, environ).get("Error reading the bundle", "/.well-known/spiffe-bundle")))
+    answer = API(parsed, environ).call("Error reading the bundle", "GET", "/.well-known/spiffe-bundle")
+    emit(as_json(answer.json()))
+    if omitted := answer.headers.get(omitted_roots.HEADER):
+        warn([omitted_roots.omission(omitted.split(","))])
 
 
 def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -12,7 +12,9 @@ from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document
 from caserver.server.api.freshness import fresh_state
 from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.views.algorithms import Algorithms
+from caserver.server.state.views.partner_views import bundle_problem
 
 _KeyType = Annotated[str, Meta(description="A parameter set of ML-DSA; empty for EC or RSA.")]
 
@@ -39,6 +41,7 @@ class AlgorithmsInForce(Document, frozen=True):
     classical_roots: Annotated[Count, Meta(description="EC and RSA roots in the trust bundle.")]
     leaves: _KeyType
     services: Annotated[dict[str, _KeyType], Meta(description="Those whose leaves have another key type.")]
+    bundle_problem: Annotated[str, Meta(description="Why partners cannot get every root; empty if they can.")]
     servers: tuple[ServerLibrary, ...]
 
 
@@ -52,6 +55,7 @@ async def get_algorithms(node: NodeView, call: Call) -> Reply:
         classical_roots=sum(each.key_type != MLDSA for each in state.roots),
         leaves=found.leaf(),
         services={each: found.leaf(each) for each in sorted(found.own) if found.leaf(each) != found.leaf()},
+        bundle_problem=bundle_problem(state, partners_of(state)),
         servers=tuple(ServerLibrary.of(*each) for each in libraries.items()),
     )
     return json_reply(node, call, document)

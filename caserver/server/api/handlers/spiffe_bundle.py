@@ -9,11 +9,13 @@ import base64
 from contextlib import suppress
 from typing import Annotated, Literal
 
+import structlog
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import UNSET, Meta, UnsetType, convert
 
 from caserver.common.awaiting import wait_at_most
-from caserver.errors import NotInitialized
+from caserver.errors import Conflict, NotInitialized
+from caserver.pki import omitted_roots
 from caserver.pki.certificates import load_certificate, public_key_der
 from caserver.pki.jws import public_jwk
 from caserver.pki.jwt_svid import key_set
@@ -25,9 +27,11 @@ from caserver.server.api.handlers.connect_ca import check_ca, roots_key, roots_n
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.federation_apply import sequence_of
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.partner_views import REFRESH_HINT
+from caserver.server.state.views import partner_views
 
 _Number = Annotated[str, Meta(description="Unsigned number, base64url.")] | UnsetType
+
+_log = structlog.get_logger("caserver.api")
 
 
 class SpiffeKey(Document, frozen=True, rename=None):
@@ -65,13 +69,14 @@ class SpiffeBundle(Document, frozen=True, rename=None):
         """Build the bundle of a state."""
         roots = filter(None, (SpiffeKey.of(root.pem) for root in state.roots))
         jwt_keys = convert(key_set(state.jwt.published if state.jwt else (), "jwt-svid"), list[SpiffeKey])
-        return cls(spiffe_sequence=sequence, spiffe_refresh_hint=REFRESH_HINT, keys=(*roots, *jwt_keys))
+        return cls(spiffe_sequence=sequence, spiffe_refresh_hint=partner_views.REFRESH_HINT, keys=(*roots, *jwt_keys))
 
 
 async def get_bundle(node: NodeView, call: Call) -> Reply:
     """Return the roots and the public keys for JWT-SVIDs in the standard format of a SPIFFE bundle.
 
-    The leader confirms the answer if the cluster has partners or JWT keys.
+    The leader confirms the answer if the cluster has partners or JWT keys. The format has no form for an ML-DSA root, so
+    the answer is 409 while the cluster trusts one. A P-224 root is left out, and ``X-Caserver-Omitted-Roots`` has its ID.
     """
     check_ca(node, call)
     if (reply := _reply(node, call, await initialized(node, call))) is None:
@@ -88,7 +93,9 @@ def ready_bundle(node: NodeView, call: Call) -> Reply | None:
     With partners or JWT keys, a server that lags must not answer: its number would be lower, and its keys withdrawn.
     """
     state = roots_now(node, call)
-    if state is None or ((state.federation or state.jwt) and not is_fresh(node, call.options)):
+    if state is None or partner_views.bundle_refusal(state):
+        return None
+    if (state.federation or state.jwt) and not is_fresh(node, call.options):
         return None
     return _reply(node, call, state)
 
@@ -98,10 +105,19 @@ def _sequence(state: CAState, _leadership: Leadership) -> int | None:
 
 
 def _reply(node: NodeView, call: Call, state: CAState) -> Reply | None:
+    if refusal := partner_views.bundle_refusal(state):
+        raise Conflict(refusal)
     if (sequence := sequence_of(state)) is None:
         return None
     if call.options.token is None:  # otherwise an operator exports it
         node.receipts.note_bundle_read()
     pretty = call.is_pretty(node)
     key = ("spiffe", sequence, *roots_key(state, pretty=pretty))
-    return Reply(node.bodies.get(key, lambda: documents.render(SpiffeBundle.of(state, sequence), pretty=pretty)))
+    omitted = partner_views.omitted_roots(state)
+
+    def render() -> bytes:
+        if omitted:  # once for each version of the bundle, because its readers ignore the header
+            _log.warning("the SPIFFE bundle is incomplete", reason=omitted_roots.omission(omitted))
+        return documents.render(SpiffeBundle.of(state, sequence), pretty=pretty)
+
+    return Reply(node.bodies.get(key, render), {omitted_roots.HEADER: ",".join(omitted)} if omitted else {})

@@ -193,7 +193,12 @@ class Fetcher:
     async def _offer(self, partner: Partner, asker: str, url: str) -> FetchResult:
         nonce = self._entropy.bytes(16).hex()
         query = urlencode({"nonce": nonce, "partner": asker})
-        answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
+        try:
+            answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
+        except ValueError as exc:
+            if str(exc).endswith("status 409"):  # the body has no signature, so it is not shown
+                raise ValueError(f"{exc}, as with an ML-DSA root; `caserver partners export` there says why") from None
+            raise
         result = offers.read_offer(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))
         self._preferred = url
         return result

@@ -15,6 +15,7 @@ from msgspec import Meta, Struct, field
 from msgspec.structs import astuple
 
 from caserver.common.join_string import is_server
+from caserver.errors import Conflict
 from caserver.pki.ca_list import CAList, fingerprint
 from caserver.pki.certificates import der_fingerprint, load_certificate
 from caserver.pki.jwt_key import JWTKey
@@ -81,7 +82,9 @@ def leaf_domains(state: CAState) -> tuple[str, ...]:
 
 
 def offer_of(state: CAState, asker: str, servers: Sequence[str]) -> bytes:
-    """Return the content of the answer to another caserver."""
+    """Return the content of the answer to another caserver; Conflict while it could not use every root."""
+    if refusal := partner_views.bundle_refusal(state):
+        raise Conflict(refusal)
     partner = partner_named(state, asker)
     counts = {partner_views.fingerprint(each.pem): 2 * each.returns for each in stored_given(state) if each.returns}
     for name in (partner_views.fingerprint(each.pem) for each in named_roots(state)):

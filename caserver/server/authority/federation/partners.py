@@ -13,6 +13,7 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
 from caserver.pki.certificates import der_fingerprint, load_certificate, public_key_der
 from caserver.pki.keys import encode_pem
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import REFUSED, Contents, Owner, other_domains, own_roots, read_file
 from caserver.server.authority.clock_guard import ClockGuard
@@ -27,6 +28,7 @@ from caserver.server.state.machine.federation_apply import is_same_source, partn
 from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
 from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
 from caserver.server.state.stored.model import CAState, RequestRecord
+from caserver.server.state.views.partner_views import bundle_problem, bundle_refusal
 
 _AFTER_REMOVAL = (
     "open connections stay open, so restart the services that the partner may have called",
@@ -50,10 +52,12 @@ class Partners:
     async def _add(self, request: Federate, attempt: Attempt) -> PartnerChanged:
         state = attempt.state
         present = _replaced(state, request)
+        _require_bundle(state, present)
         owner = _owner(request.trust_domain, present)
         wanted, in_file = _wanted(request, present, owner)
         answer = await self._fetched(wanted, state, owner)
         partner = replace(wanted, bundle=answer.bundle, remote=answer.remote)
+        _require_bundle(self._log.state, present)  # the fetch may have taken seconds
         self._guard.require()
         now = epoch_seconds(self._clock)
         command = AddPartner(attempt.caller.request_id, now, _added_at(present), partner, request.services is None)
@@ -124,6 +128,16 @@ def _replaced(state: CAState, request: Federate) -> Partner | None:
     if not present and len(partners_of(state)) >= PARTNERS_MAX:
         raise InvalidRequest(f"there are {PARTNERS_MAX} partners, which is the limit; remove one first")
     return present
+
+
+def _require_bundle(state: CAState, present: Partner | None) -> None:
+    """Refuse a new partner that could not get our roots. A present one may be replaced: its source may be an impostor."""
+    if present:
+        return
+    if refusal := bundle_refusal(state):
+        raise Conflict(f"a partner could not get our roots: {refusal}")
+    if state.change and state.change.configuration.effective.private_key_type == MLDSA:
+        raise Conflict("a change to an ML-DSA root is in progress, and a partner could not get such a root")
 
 
 def _owner(domain: str, present: Partner | None) -> Owner:
@@ -211,6 +225,7 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
             f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver connect ca partner remove {domain}"
         )
     yield from _unknown_services(state, named, now)
+    yield from filter(None, [bundle_problem(state, [partner])])
     if partner.remote is not None and partner.remote.confirmed is None:
         yield "it does not trust this cluster yet; give it the output of: caserver connect ca partner string"
     theirs = {*map(public_key_der, roots)}

@@ -8,8 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
+from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
 from caserver.pki import ca_list
+from caserver.pki.omitted_roots import omission
+from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import named_roots
 from caserver.server.state.stored.federation import Confirmed, Partner
@@ -22,9 +25,37 @@ READERS = (
     f"other programs fetch our SPIFFE bundle, as at a bundle_endpoint. They confirm nothing, so they get {POLLED_WITHIN} s for "
     f"the new root, and accept leaves under the old one for up to {REFRESH_HINT} s after its withdrawal"
 )
+_P224 = ("ec", 224)
 _CHECK = "see: caserver connect ca partner list"
 
 fingerprint = lru_cache(maxsize=1024)(ca_list.fingerprint)
+
+
+def bundle_refusal(state: CAState) -> str:
+    """Return why other trust domains get no bundle; empty if they do. Without one root, they would reject good leaves."""
+    if not (names := [each.id[:ROOT_ID_SHOWN] for each in state.roots if each.key_type == MLDSA]):
+        return ""
+    return (
+        f"the SPIFFE bundle has no form for an ML-DSA root, and this cluster trusts {first_few(names)}; to federate, "
+        "rotate to an EC or RSA root, and withdraw each ML-DSA root"
+    )
+
+
+def omitted_roots(state: CAState) -> list[str]:
+    """Return the IDs of the roots that the SPIFFE bundle leaves out. An error would end federations that work without them."""
+    return [each.id for each in state.roots if (each.key_type, each.key_bits) == _P224]
+
+
+def bundle_problem(state: CAState, partners: Iterable[Partner]) -> str:
+    """Return why some of these partners cannot get all roots of this cluster; empty if they can."""
+    refusal = bundle_refusal(state)
+    # Another caserver gets whole certificates, so it also gets a P-224 root.
+    names = first_few([each.trust_domain for each in partners if refusal or each.remote is None])
+    if names and refusal:
+        return f"{names} cannot learn of new or withdrawn roots: {refusal}"
+    if names and (omitted := omitted_roots(state)):
+        return f"{names} may reject our leaves: {omission(omitted)}"
+    return ""
 
 
 def confirmed_by(partner: Partner) -> Confirmed | None:

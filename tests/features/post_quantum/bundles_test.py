@@ -1,0 +1,132 @@
+"""No bundle leaves out a root in silence, and no partner meets an ML-DSA root unannounced."""
+
+import json
+
+import pytest
+import pytest_asyncio
+
+from caserver.common.environment import epoch_seconds
+from caserver.server.state.log import commit
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.stored.commands import BeginChange
+from tests.contract.acl_world import get
+from tests.contract.partners import internet
+from tests.contract.revoking import read
+from tests.features.federation.bundle_endpoints_test import BUNDLE, EU, WEB, document, serve
+from tests.features.hosts import commands_test as hosts_test
+from tests.features.post_quantum.rig import CA, EC, MLDSA, NEW, configure, to_mldsa
+
+NO_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
+run = hosts_test.run
+
+
+@pytest_asyncio.fixture
+async def net():
+    async with internet() as found:
+        yield found
+
+
+@pytest_asyncio.fixture
+async def us(net):
+    return await net.cluster("us", tls_library=lambda: NEW)
+
+
+@pytest.fixture
+def world(us):
+    return us.world
+
+
+async def test_every_bundle_is_an_error_until_the_mldsa_root_is_withdrawn(net, us, run):
+    async def answers():
+        found = [await us.world.fetch("GET", each) for each in (BUNDLE, f"{BUNDLE}?stale", f"{CA}/offer?nonce=1")]
+        return {(each.status, NO_FORM in each.text) for each in found}
+
+    serve(net, document(EU))
+    read(await get(us.world, BUNDLE))  # the server now has this answer ready
+    await to_mldsa(us)
+    mldsa = us.state.active_root.id
+    assert await answers() == {(409, True)}
+    assert NO_FORM in await run("partners export", 1)
+
+    read(await configure(us, EC))
+    refused = await us.add(**WEB)
+    assert (await answers(), refused.status, NO_FORM in refused.text) == ({(409, True)}, 409, True)
+
+    await us.do(f"withdraw?root={mldsa}")
+    assert await answers() == {(200, False)}
+    read(await us.add(**WEB))
+
+
+async def test_a_caserver_that_gets_no_offer_names_the_likely_reason(net, us):
+    async def conflict(_url):
+        raise ValueError("the answer has status 409")
+
+    eu = await net.cluster("eu")
+    net.hosts["us.test"] = conflict
+
+    assert "status 409, as with an ML-DSA root" in (await eu.add(us)).text
+
+
+async def test_a_partner_stops_the_change_whatever_the_flags(net, us):
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+
+    answer = await configure(us, MLDSA, "allow-unchecked&force=true")
+
+    assert (answer.status, us.state.active_root.key_type) == (400, "ec")
+    assert "these partners would lose trust: eu.example" in answer.text
+
+
+async def test_a_partner_that_is_added_during_the_trial_stops_the_change(net, us):
+    async def add():
+        read(await us.add(**WEB))
+
+    serve(net, document(EU))
+    await us.agent("web-1")
+
+    answer = await configure(us, MLDSA, meanwhile=add)
+
+    assert (answer.status, us.state.active_root.key_type) == (400, "ec")
+
+
+async def test_a_change_during_the_first_fetch_stops_the_partner(net, us):
+    async def slowly(_url):
+        read(await configure(us, MLDSA, "allow-unchecked"))
+        return document(EU).encode()
+
+    net.hosts["eu.test"] = slowly
+
+    assert ((await us.add(**WEB)).status, partners_of(us.state)) == (409, [])
+
+
+async def test_an_announced_change_stops_the_partner(net, us):
+    other = await net.cluster("other", tls_library=lambda: NEW)
+    await to_mldsa(other)
+    serve(net, document(EU))
+    begin = BeginChange(
+        request_id="announced",
+        at=epoch_seconds(net.clock),
+        expect_index=us.state.configuration_index,
+        expect_epoch=us.state.ca_epoch,
+        configuration=other.state.configuration.stored,
+    )
+    await commit(us.world.leader_log, begin)
+
+    answer = await us.add(**WEB)
+
+    assert (answer.status, "a change to an ML-DSA root is in progress" in answer.text) == (409, True)
+
+
+async def test_a_p224_root_is_left_out_as_in_earlier_releases_but_with_warnings(net, us, run):
+    warning = "the SPIFFE bundle has no form for a P-224 root"
+    read(await configure(us, {"PrivateKeyBits": 224}))
+    assert warning not in json.dumps(read(await us.add(await net.cluster("ca"))))  # it gets the whole certificate
+    assert warning not in await run("doctor", None)
+
+    serve(net, document(EU))
+    added, answer = read(await us.add(**WEB)), await get(us.world, BUNDLE)
+
+    assert (len(read(answer)["keys"]), answer.headers["X-Caserver-Omitted-Roots"]) == (1, us.state.active_root.id)
+    assert any(warning in each for each in added["Warnings"])
+    assert warning in await run("partners export")
+    assert f"eu.example may reject our leaves: {warning}" in await run("connect ca doctor", None)
