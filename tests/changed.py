@@ -41,6 +41,8 @@ TESTS = {
     ),
     "caserver/server/authority/rotation/* caserver/*/links.py caserver/pki/sizes.py": "features/post_quantum/chain_size*",
     "caserver/server/authority/leaves/* caserver/server/node/*": "features/post_quantum/load*",
+    "caserver/pki/post_quantum/library.py caserver/pki/handshakes.py caserver/pki/tls.py": "features/post_quantum/doctor*",
+    "caserver/*restor* caserver/server/authority/post_quantum/*": "features/post_quantum/restore*",
     "caserver/server/authority/rotation/revocation*": _REVOCATION,
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
     "caserver/server/authority/grants/*": "features/grants",

@@ -8,7 +8,8 @@ from typing import Literal
 from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
-from caserver.server.state.machine.claims import NO_GRANT, grants_of
+from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, MLDSA
+from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import predates_removal
@@ -17,9 +18,11 @@ from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, ServiceGrant
+from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import omitted_claims
+from caserver.server.state.views.partner_views import bundle_problem
 
 Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
@@ -96,10 +99,16 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
     yield from _service_items(state)
 
 
+def _grants(state: CAState) -> dict[str, tuple[ServiceGrant, str]]:
+    """Return the grant and the key type of each service that has one of them."""
+    services, key_types = grants_of(state).services, key_types_of(grants_of(state))
+    return {name: (services.get(name, NO_GRANT), key_types.get(name, "")) for name in {*services, *key_types}}
+
+
 def _service_items(state: CAState) -> Iterator[tuple[tuple[str, str], _Item]]:
-    for name, grant in grants_of(state).services.items():
-        parts = [each.name for each in grant.claims] + ([short_duration(grant.ttl)] if grant.ttl else [])
-        yield ("grant", name), _Item("grant", name, ", ".join(parts), grant)
+    for name, (grant, key_type) in _grants(state).items():
+        parts = [*(each.name for each in grant.claims), short_duration(grant.ttl) if grant.ttl else "", key_type]
+        yield ("grant", name), _Item("grant", name, ", ".join(filter(None, parts)), (grant, key_type))
     for each in partners_of(state):
         yield (
             ("partner", each.trust_domain),
@@ -137,6 +146,34 @@ def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Itera
         yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
 
 
+def _algorithm_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
+    """Warn if the algorithms change. A restore has no trial, because it must work while the mesh is down."""
+    old, saved, new = map(Algorithms.of, (before, snapshot, after))
+    arriving = [f"an {new.root} root"] if new.root not in {"", old.root} else []
+    if not arriving and _has_mldsa_root(after) and not _has_mldsa_root(before):
+        arriving = ["a former ML-DSA root"]
+    arriving += (f"{each} leaves" for each in sorted(new.new_leaves(old)))
+    if arriving:
+        yield (
+            f"the mesh gets {' and '.join(arriving)} without a trial, so programs and servers that lack ML-DSA may fail. "
+            f"{KNOWN_VERSIONS}; `caserver doctor` names such servers"
+        )
+    if old.root and not new.root:
+        yield f"a classical root replaces the {old.root} root, so no certificate is post-quantum any longer"
+    elif lost := sorted(
+        each or "(all without a key type of their own)"
+        for each in {"", *old.own, *new.own}
+        if old.leaf(each) and not new.leaf(each)
+    ):
+        yield f"the leaves of these services get classical keys again: {first_few(lost)}"
+    if kept := sorted(each for each in {*saved.own, *new.own} if saved.own.get(each) != new.own.get(each)):
+        yield f"the cluster keeps the present key types of services, so these differ from the snapshot: {first_few(kept)}"
+
+
+def _has_mldsa_root(state: CAState) -> bool:
+    return any(each.key_type == MLDSA for each in state.roots)
+
+
 def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
     present, restored, active = keys_in_use(before), keys_in_use(after), after.active_root
     if active is not None and active.key_name and active.key_name.label not in present:
@@ -153,6 +190,7 @@ def _bundle_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
         if saved.get(each.trust_domain) != (each.added_at, each.services)
     ]:
         yield f"the cluster keeps its present partners, so these differ from the snapshot: {first_few(kept)}"
+    yield from filter(None, [bundle_problem(after, partners_of(after))])
     if after.jwt and after.jwt.settings and not after.jwt.keys:
         yield "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys"
 
@@ -207,5 +245,6 @@ def _warnings(
     yield from _device_warnings(before, after)
     yield from _lost_key_warnings(before, after)
     yield from _grant_warnings(before, snapshot, after)
+    yield from _algorithm_warnings(before, snapshot, after)
     yield from _bundle_warnings(snapshot, after)
     yield from _outage_warnings(changes)
