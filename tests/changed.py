@@ -59,6 +59,7 @@ TESTS = {
     "caserver/server/ui/* caserver/*/page_files.py caserver/cli/ui* caserver/cli/failover.py": "e2e/page* e2e/ui_*",
     "caserver/*backup* caserver/*snapshot* caserver/*restor*": _BACKUPS,
     "caserver/*federation* caserver/*partner* caserver/*jwt* caserver/*bundle*": _PARTNERS,
+    "caserver/*post?quantum* caserver/client/probe.py scripts/new-openssl": "features/post_quantum e2e/post_quantum*",
     "caserver/host/signer/* caserver/*pod*": _PODS,
     "caserver/host/workload/*": f"{_MESH} features/holders cluster/workload* cluster/join* fault/mesh* e2e/check* e2e/examples*",
     "caserver/client/*": f"{_MESH} cluster/workload* e2e/python_examples* e2e/fortnight*",

@@ -206,7 +206,7 @@ def run_nginx(machine: Machine, program: str | Path = "nginx") -> None:
     """Start nginx with the files in ``conf.d``, and wait until it has read them."""
     file = machine.directory / "nginx.conf"
     file.write_text(NGINX.format(directory=machine.directory))
-    machine.run_unit("nginx", "HUP", program, "-c", file, "-g", "daemon off;")
+    machine.run_unit("nginx", "HUP", program, "-e", "stderr", "-c", file, "-g", "daemon off;")
     wait_for("nginx", lambda: (machine.directory / "nginx.pid").exists() or None)
 
 

@@ -27,12 +27,15 @@ def ask(python: str | Path, ports: Mapping[str, int], **questions: Mapping[str, 
     """Return the answers by question and program.
 
     For a trial, the answer is the verdict. For a ``Chain`` with its ``Key``, it is whether the program answers a request.
+    For an empty question, it is the chain that the program serves.
     """
     given = json.dumps([ports, questions])
     return json.loads(subprocess.check_output([python, "-m", __name__], input=given, text=True, cwd=ROOT))
 
 
 def _answer(question: Mapping[str, str], port: int) -> str | bool:
+    if not question:
+        return Probe((LOOPBACK, port)).shake("localhost").chain
     if "Control" in question:
         shake = partial(Probe((LOOPBACK, port)).shake, "localhost", waits=True)
         return verdict_of_program(shake, msgspec.convert(question, Trial))

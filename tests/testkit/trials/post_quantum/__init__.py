@@ -1,0 +1,1 @@
+"""A mesh of real programs that moves to ML-DSA."""
