@@ -94,7 +94,7 @@ class Receipts:
         self._restore = (0, 0)
         self._pods = PodTable(may_sign)
         self._reports = ReportTable(clock)
-        self._bundle_read_at = 0
+        self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
         self._peers = defaultdict[str, _Peer](_Peer)
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
@@ -184,6 +184,12 @@ class Receipts:
             self._bundle_read_at = now
             self._pass_on()
 
+    def note_offer_read(self) -> None:
+        """Note that another caserver has fetched our roots. It may trust this cluster without being a partner here."""
+        if abs((now := epoch_seconds(self._clock)) - self._offer_read_at) > _READ_EVERY:
+            self._offer_read_at = now
+            self._pass_on()
+
     async def gather(self) -> None:
         """Get the latest receipts of the other servers that answer."""
         await self._exchange_with_all()
@@ -242,6 +248,7 @@ class Receipts:
             found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
             found.pod_signers = self._pods.renewers(state.acl, now)
             found.is_bundle_read = abs(now - self._bundle_read_at) < _READ_LASTS
+            found.is_offer_read = abs(now - self._offer_read_at) < _READ_LASTS
             found.running_for, found.remembered_from = self.running_for, self._tallies.first_index()
             reports = [*self._reports] if self._takes_reports else []
             steps = found.take(
@@ -435,7 +442,12 @@ class Receipts:
     def _with_reports(self, page: ReceiptPage, numbered: Iterable[tuple[int, Reported]]) -> ReceiptPage:
         """Add the members of a page that only servers which take reports can read."""
         current = (each for number, each in numbered if number <= page.until and self._reports.is_current(number, each))
-        return replace(page, reports=tuple(current) or UNSET, bundle_read_at=self._bundle_read_at or UNSET)
+        return replace(
+            page,
+            reports=tuple(current) or UNSET,
+            bundle_read_at=self._bundle_read_at or UNSET,
+            offer_read_at=self._offer_read_at or UNSET,
+        )
 
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
         if page.process != peer.process:
@@ -463,6 +475,7 @@ class Receipts:
     def _merge_reports(self, page: ReceiptPage, now: float) -> None:
         # The nearer time wins, so that one from a wrong clock does not stay.
         self._bundle_read_at = min(self._bundle_read_at, page.bundle_read_at or 0, key=lambda each: abs(now - each))
+        self._offer_read_at = min(self._offer_read_at, page.offer_read_at or 0, key=lambda each: abs(now - each))
         for each in page.reports or ():
             if each.not_after > now and self._reports.is_newer(each):
                 self._add_report(each)

@@ -36,8 +36,9 @@ class ReceiptPage(Answer, frozen=True):
     tallies: tuple[Tally, ...] | msgspec.UnsetType = msgspec.UNSET  # from level 3 on, and only on a last page
     pod_receipts: tuple[PodReceipt, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
     signers: tuple[Signer, ...] | msgspec.UnsetType = msgspec.UNSET  # level 3
-    reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as is the next
+    reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as are the next
     bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
+    offer_read_at: int | msgspec.UnsetType = msgspec.UNSET  # the same for the offer to another caserver
 
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)

@@ -7,8 +7,10 @@ import pytest_asyncio
 
 from caserver.common.environment import epoch_seconds
 from caserver.server.state.log import commit
+from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.stored.commands import BeginChange
+from caserver.server.state.stored.commands import AddPartner, BeginChange
+from caserver.server.state.stored.results import Applied, Refused
 from tests.contract.acl_world import get
 from tests.contract.partners import internet
 from tests.contract.revoking import read
@@ -130,3 +132,25 @@ async def test_a_p224_root_is_left_out_as_in_earlier_releases_but_with_warnings(
     assert any(warning in each for each in added["Warnings"])
     assert warning in await run("partners export")
     assert f"eu.example may reject our leaves: {warning}" in await run("connect ca doctor", None)
+
+
+async def test_a_caserver_that_trusts_us_without_being_our_partner_counts_as_unchecked(net, us):
+    read(await (await net.cluster("eu")).add(us))
+
+    answer = await configure(us, MLDSA)
+
+    assert (answer.status, "another caserver has lately fetched our roots" in answer.text) == (400, True)
+
+
+async def test_the_log_takes_only_the_first_of_a_new_partner_and_a_change_to_mldsa(net, us):
+    before = us.state
+    serve(net, document(EU))
+    read(await us.add(**WEB))
+    other = await net.cluster("other", tls_library=lambda: NEW)
+    await to_mldsa(other)
+    (add,) = (each for each, _ in us.world.leader_log.entries if isinstance(each, AddPartner))
+    begin = BeginChange("begin", add.at, before.configuration_index, before.ca_epoch, other.state.configuration.stored)
+
+    for first, second in ((add, begin), (begin, add)):
+        state, result = apply(before, first)
+        assert (type(result), type(apply(state, second)[1])) == (Applied, Refused)

@@ -165,4 +165,5 @@ async def get_offer(node: NodeView, call: Call) -> Reply:
     if max(len(nonce), len(asker)) > _PARAMETER_MAX:
         raise InvalidQuery(f"Invalid nonce or partner; each has at most {_PARAMETER_MAX} characters")
     offer = offer_of(await initialized(node, call), asker, https_servers(node))
+    node.receipts.note_offer_read()
     return json_reply(node, call, SignedOffer(offer, node.https_ca.listed(nonce, offer)))

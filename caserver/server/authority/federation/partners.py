@@ -13,7 +13,6 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
 from caserver.pki.certificates import der_fingerprint, load_certificate, public_key_der
 from caserver.pki.keys import encode_pem
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import REFUSED, Contents, Owner, other_domains, own_roots, read_file
 from caserver.server.authority.clock_guard import ClockGuard
@@ -136,7 +135,7 @@ def _require_bundle(state: CAState, present: Partner | None) -> None:
         return
     if refusal := bundle_refusal(state):
         raise Conflict(f"a partner could not get our roots: {refusal}")
-    if state.change and state.change.configuration.effective.private_key_type == MLDSA:
+    if state.change and state.change.configuration.effective.wants_mldsa:
         raise Conflict("a change to an ML-DSA root is in progress, and a partner could not get such a root")
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig
-from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, MLDSA
+from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, Verdict
 from caserver.server.authority.post_quantum.rules import NO_BUNDLE_FORM, Question
 from caserver.server.operations.ca import Plan
@@ -29,6 +29,7 @@ _SILENT = "its agent did not answer the trial"
 _NO_REPORTS = "it sends no reports, like pods, `caserver cert` and agents before release 0.4.0"
 _GAPS = "some leaves have no record of their holders"
 _READERS = f"a program has lately read /.well-known/spiffe-bundle, which will fail: {NO_BUNDLE_FORM}"
+_TRUSTING = f"another caserver has lately fetched our roots as a partner, which will fail: {NO_BUNDLE_FORM}"
 _WORDS: Mapping[str, str] = {str(code): text for code, text in (REFUSALS | DOUBTS).items()}
 
 
@@ -76,8 +77,12 @@ def _reasons(holding: Holding, goal: Goal, trial_id: str, now: int) -> set[str]:
 def _unknown(state: CAState, census: Census) -> Iterator[str]:
     if doubt := census.doubt() or (_GAPS if census.has_gaps else ""):
         yield doubt
-    if census.is_bundle_read and not any(each.key_type == MLDSA for each in state.roots):
+    if state.has_mldsa_root:  # the readers get an error already
+        return
+    if census.is_bundle_read:
         yield _READERS
+    if census.is_offer_read:
+        yield _TRUSTING
 
 
 def bundle_endpoints(census: Census) -> list[str]:

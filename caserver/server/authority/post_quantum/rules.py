@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.pki.certificates import uses_mldsa
-from caserver.pki.post_quantum.parameters import LEAF_KEY_CHOICES, LEAF_KEY_TYPES, MLDSA, SETS, name_of
+from caserver.pki.post_quantum.parameters import LEAF_KEY_CHOICES, LEAF_KEY_TYPES, SETS, name_of
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.settings.configuration import CAConfiguration, mldsa_fault
 from caserver.server.state.stored.model import CAState
@@ -58,7 +58,7 @@ def require_generated(wanted: CAConfiguration, pems: Iterable[str | None]) -> No
     """Refuse ML-DSA that comes from an operator or a provider. ``PrivateKeyType`` alone decides whether a trial is needed."""
     if fault := mldsa_fault(wanted):
         raise InvalidConfig(str(fault))
-    if wanted.effective.private_key_type != MLDSA and any(uses_mldsa(pem) for pem in pems if pem and pem.strip()):
+    if not wanted.effective.wants_mldsa and any(uses_mldsa(pem) for pem in pems if pem and pem.strip()):
         raise InvalidConfig(
             "the new root or its chain uses ML-DSA, but only the provider consul can bring the mesh there safely; "
             "use an EC or RSA root, or see: caserver help post-quantum"

@@ -20,7 +20,7 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, InvalidRequest, NotLeader
 from caserver.pki.effect_report import TAG_LENGTH
-from caserver.pki.post_quantum.parameters import MLDSA, SETS
+from caserver.pki.post_quantum.parameters import SETS
 from caserver.pki.post_quantum.trial import Trial
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.post_quantum import findings
@@ -113,7 +113,7 @@ class Trials:
 
     def proof_warnings(self, state: CAState) -> tuple[str, ...]:
         """Warn if this server came after the change to ML-DSA, and cannot prove its chains. That never stops a rotation."""
-        if not any(root.key_type == MLDSA for root in state.roots) or (own := self._libraries.own()).has_mldsa:
+        if not state.has_mldsa_root or (own := self._libraries.own()).has_mldsa:
             return ()
         node = self._log.leadership.node
         return (f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {REMEDY}",)

@@ -19,7 +19,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.pki.certificates import describe, load_certificate, public_key_der
 from caserver.pki.chain import named
-from caserver.pki.post_quantum.parameters import CLASSICAL, MLDSA, type_and_bits
+from caserver.pki.post_quantum.parameters import CLASSICAL, type_and_bits
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
@@ -103,7 +103,7 @@ def configuration_with(root: CARoot, stored: CAConfiguration, keys: CAKeys) -> C
         key = opened.as_operator_key()
     wanted = with_root(stored, keys, key, "".join((*lineage(root).given, root.pem)) if root.own else None)
     effective = wanted.effective
-    is_dormant = root.own and effective.private_key_type != MLDSA  # the setting is for the next generated root
+    is_dormant = root.own and not effective.wants_mldsa  # the setting is for the next generated root
     if is_dormant or (root.key_type, root.key_bits) == (effective.private_key_type, effective.private_key_bits):
         return wanted
     kind, bits = type_and_bits(CLASSICAL) if root.own else (root.key_type, root.key_bits)

@@ -8,7 +8,6 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.certificates import describe
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign
 from caserver.server.authority.rotation.former_roots import distrust_steps
 from caserver.server.operations.ca import Effect, RootChange
@@ -50,7 +49,7 @@ def effects(
 
 
 def _leaf_keys(wanted: Effective, window: int) -> str:
-    if wanted.private_key_type != MLDSA:
+    if not wanted.wants_mldsa:
         return "LeafKeyType has no effect without an ML-DSA root."
     return (
         f"Leaves get {wanted.leaf_key_type or 'P-256'} keys within {window} s, unless their service has its own key type. "

@@ -23,7 +23,12 @@ from caserver.server.state.machine.acl_apply import apply_acl, without_expired
 from caserver.server.state.machine.device_keys import with_released_keys
 from caserver.server.state.machine.edits import with_edits
 from caserver.server.state.machine.expiry import kept_until, may_prune
-from caserver.server.state.machine.federation_apply import apply_partner, raise_sequence, refresh_partner
+from caserver.server.state.machine.federation_apply import (
+    apply_partner,
+    partners_of,
+    raise_sequence,
+    refresh_partner,
+)
 from caserver.server.state.machine.grants_apply import (
     renew_service,
     set_service_grant,
@@ -144,6 +149,8 @@ def begin_change(state: CAState, command: BeginChange) -> Step:
         return state, Refused(Reason.NO_SUCH_ROOT, "no root is active")
     if command.returns_to and state.root(command.returns_to) is None:  # it was removed since the change was planned
         return state, Refused(Reason.NO_SUCH_ROOT, f"{command.returns_to} is not listed")
+    if command.configuration.effective.wants_mldsa and partners_of(state) and not state.has_mldsa_root:
+        return state, Refused(Reason.STALE_INDEX, "a partner was added, which could not get an ML-DSA root")
     index = state.next_index
     epoch = next_epoch(state, command.request_id)
     change = Change(

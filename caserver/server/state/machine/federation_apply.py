@@ -52,6 +52,9 @@ def apply_partner(state: CAState, command: PartnerCommand) -> Step:
     """Return the state after the command of an operator, and the result."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
+    is_new = isinstance(command, AddPartner) and not command.expect_added_at
+    if is_new and (state.has_mldsa_root or (state.change and state.change.configuration.effective.wants_mldsa)):
+        return state, Refused(Reason.STALE_INDEX, "a partner could not get the new ML-DSA root")
     changed = _changed(state.federation or Federation(), command, own=state.trust_domain, level=state.level)
     if isinstance(changed, Refused):
         return state, changed

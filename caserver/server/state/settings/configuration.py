@@ -20,7 +20,6 @@ import msgspec
 from caserver.common.text import pem, untrusted_json
 from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest
 from caserver.errors import InvalidConfig
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.keys.seals import ConfigurationSeals
@@ -193,7 +192,7 @@ def _read_config(reading: Reading, formats: Formats, cluster_id: str | None) -> 
 
 def mldsa_fault(configuration: CAConfiguration) -> Fault | None:
     """Return why a configuration cannot have ML-DSA. The setting must describe the root, or a revocation would need a trial."""
-    if configuration.effective.private_key_type != MLDSA:
+    if not configuration.effective.wants_mldsa:
         return None
     classical = "set PrivateKeyType=ec PrivateKeyBits=256"
     if configuration.custody.top_key is not Keeper.STATE:

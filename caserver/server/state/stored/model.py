@@ -31,6 +31,7 @@ REQUEST_IDS_MIN = 1000  # latest request IDs that are remembered even if a clock
 TAKEN_OVER = Index(1)  # ``CARoot.create_index`` of the roots of Consul; here, the configuration has that index
 BELOW_MAX = 50  # certificates in ``CARoot.below``; ``GivenRoot`` has them all
 RESTORE_IDLE = 30  # seconds without another piece after which a restore is given up
+_MLDSA = "mldsa"  # as a key type
 
 
 class Effective(Value, frozen=True):
@@ -53,6 +54,11 @@ class Effective(Value, frozen=True):
     def naming(self) -> tuple[tuple[str, ...], str]:
         """The settings that give names to all leaves."""
         return self.leaf_domains, self.subject_domain or ""
+
+    @property
+    def wants_mldsa(self) -> bool:
+        """Whether the root of this configuration has an ML-DSA key."""
+        return self.private_key_type == _MLDSA
 
 
 class KeyName(Value, frozen=True):
@@ -405,6 +411,11 @@ class CAState(Value, frozen=True):
             if root.active:
                 return root
         return None
+
+    @property
+    def has_mldsa_root(self) -> bool:
+        """Whether the trust bundle has an ML-DSA root."""
+        return any(root.key_type == _MLDSA for root in self.roots)
 
     @property
     def former_root(self) -> CARoot | None:

@@ -104,6 +104,7 @@ class Census(Struct):
     running_for: float = inf  # seconds in which holders could report
     remembered_from: float = inf  # index of the first leaf that the servers have in memory
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
+    is_offer_read: bool = False  # another caserver has lately fetched the roots
 
     @property
     def awaits_reports(self) -> bool:

@@ -8,7 +8,6 @@ from caserver.common.text.fields import fold
 from caserver.common.text.pem import blocks
 from caserver.errors import Conflict
 from caserver.pki.given_chain import refused_before_level_3
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, CAConfiguration
@@ -38,7 +37,7 @@ def require_level_for(
     for key in ("LeafCommonName", "TrustDomain"):
         if fold(key) in map(fold, configuration.given):  # older servers refuse even an empty one
             require_level(state, leadership, GRANTS_LEVEL, key)
-    if configuration.effective.private_key_type == MLDSA:
+    if configuration.effective.wants_mldsa:
         require_level(state, leadership, MLDSA_LEVEL, "an ML-DSA root")
     if fold("LeafKeyType") in map(fold, configuration.given):
         require_level(state, leadership, MLDSA_LEVEL, "LeafKeyType")
