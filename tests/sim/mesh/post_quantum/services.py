@@ -36,7 +36,7 @@ class Program(Service):
 
     def __init__(self, world, host, name: str) -> None:
         super().__init__(world, host, name)
-        self.library = world.plan.libraries.get(name, Library.NEW)
+        self.library = Library.NEW
         self.further: dict[str, object] = {}  # settings
 
     @property

@@ -63,6 +63,11 @@ class MLDSAWitness(Witness):
         if (command is None or isinstance(command, RestoreCommit)) and any(map(key_type, self.roots)):
             self.excuse_all("a restore brings an ML-DSA root back")
 
+    def forget(self, host) -> None:
+        super().forget(host)
+        if any(held and has_mldsa(held.chain) for held in map(host.in_files, host.services)):
+            self.excuse_all("an older disk has files with ML-DSA")
+
     def look(self) -> None:
         super().look()
         world = self._world

@@ -24,6 +24,11 @@ class MLDSAWorld(world.World):
     def __init__(self, *args) -> None:
         super().__init__(*args)
         self.operator = MLDSAOperator(self)
+        self._install()
+
+    def _install(self) -> None:
+        for each in self.witness.programs:
+            each.library = self.plan.libraries.get(each.name, Library.NEW)
 
     def note(self, text: str) -> None:
         """Leave out the IDs of roots and their order, so that a seed always gives the same trace."""
@@ -34,8 +39,7 @@ class MLDSAWorld(world.World):
         """Once the mesh is back, the old programs return, and the next change needs a new consent."""
         if self.witness.is_classical:
             self.witness.forget_excuses()
-            for each in self.witness.programs:
-                each.library = self.plan.libraries.get(each.name, Library.NEW)
+            self._install()
         super()._disturb(episode)
 
 
