@@ -109,7 +109,7 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     sure = _within_overlap(bundle, issuers, chain, now)
     on_path = _on_carried_path(bundle, active, issuers, now)
     if refusing := refusing + [root for root in sure if root not in on_path]:
-        return _refusal_check(refusing, active, now)
+        return _refusal_check(refusing, [active, *(root for root in on_path if root in sure)], now)
     for root in accepting:
         anchor = load_certificate(root.pem)
         if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):
@@ -132,9 +132,10 @@ def _acceptance_check(sure: list[Root], bundle: TrustBundle) -> Check:
     return Check("chains", f"services that know {known} accept new leaves")
 
 
-def _refusal_check(refusing: list[Root], active: Root, now: datetime) -> Check:
+def _refusal_check(refusing: list[Root], accepting: list[Root], now: datetime) -> Check:
     problem = f"services that know only {' or '.join(map(str, refusing))} reject new leaves"
-    if all(root.create_index > active.create_index for root in refusing):  # their bundles have the active root
+    oldest = min(root.create_index for root in accepting)
+    if all(root.create_index > oldest for root in refusing):  # every bundle with one of them has that older root
         return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
     return Check("chains", problem, _FETCH_ROOTS, now)
 
