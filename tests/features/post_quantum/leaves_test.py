@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+import msgspec
 import pytest
 import pytest_asyncio
 from cryptography import x509
@@ -9,6 +10,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from caserver.common.key_types import MLDSA_KEYS
 from caserver.pki.certificates import uses_mldsa
+from caserver.pki.diagnosis import TrustBundle, check_bundle
 from caserver.pki.keys import key_info
 from caserver.server.authority.rotation.former_roots import configuration_with
 from tests.contract.acl_world import MASTER, get, put
@@ -78,7 +80,7 @@ async def test_an_mldsa_csr_needs_the_key_type_of_its_service_and_a_classical_on
     assert await status(65) == 400
     await to_mldsa(fleet)
     assert await status(65) == 400
-    read(await configure(fleet, {"LeafKeyType": "mldsa-65"}))
+    read(await configure(fleet, {"LeafKeyType": "mldsa-65"}, "allow-unchecked"))
     assert [await status(each) for each in (65, 44, 0)] == [200, 400, 200]
 
 
@@ -123,13 +125,13 @@ async def test_every_way_to_mldsa_leaves_has_a_trial(fleet, way):
     await to_mldsa(fleet)
     refusal = {"web": "NotOffered"}
     if way == "setting":
-        answer = await configure(fleet, {"LeafKeyType": "mldsa-65"}, verdicts=refusal)
+        answer = await configure(fleet, {"LeafKeyType": "mldsa-65"}, "allow-unchecked", refusal)
     elif way == "grant":
         answer = await grant(fleet, "web", "mldsa-65", verdicts=refusal)
     else:
         read(await grant(fleet, "web", "ec"))
-        read(await configure(fleet, {"LeafKeyType": "mldsa-65"}))
-        answer = await with_trial(fleet, "DELETE", f"{CA}/service/web", verdicts=refusal)
+        read(await configure(fleet, {"LeafKeyType": "mldsa-65"}, "allow-unchecked"))
+        answer = await with_trial(fleet, "DELETE", f"{CA}/service/web?allow-unchecked", verdicts=refusal)
 
     assert answer.status == 400
     assert "Trial of chains with an mldsa-65 root and mldsa-65 leaves:" in answer.text
@@ -195,3 +197,25 @@ async def test_a_return_to_an_own_root_ends_the_setting_so_that_a_distrust_needs
     wanted = configuration_with(own, keys.configuration(fleet.state.configuration.stored), keys)
 
     assert (wanted.custody.own, wanted.effective.private_key_type, wanted.given["PrivateKeyBits"]) == (True, "ec", 256)
+
+
+async def test_mldsa_leaves_need_the_flag_because_no_trial_sees_the_calls_of_a_program(fleet):
+    await to_mldsa(fleet)
+
+    answer = await configure(fleet, {"LeafKeyType": "mldsa-87"})
+
+    assert answer.status == 400
+    assert "  accept     web\n  unchecked  (calls): " in answer.text
+    assert "TLSv1_3, and mldsa87 in signature_algorithms" in answer.text
+
+
+async def test_a_rotation_after_an_undo_does_not_fail_the_check_of_the_chains(fleet):
+    """Every trust bundle with the undone root also has the older root, which accepts the new leaves."""
+    await to_mldsa(fleet)
+    read(await put(fleet.world, f"{CA}/undo"))
+    read(await put(fleet.world, f"{CA}/rotate"))
+
+    bundle = msgspec.json.decode((await get(fleet.world, f"{CA}/roots")).text, type=TrustBundle)
+    check = check_bundle(bundle, fleet.world.clock.now())
+
+    assert (len(bundle.roots), check.is_warning) == (3, True)

@@ -24,7 +24,11 @@ from caserver.server.state.views.holders import Census, Holding
 from caserver.server.state.views.reported import Goal
 
 _HOLDERS_NAMED, _LINES_MAX = 3, 50
-_UNKNOWN = "(unknown)"  # in the place of a service
+_UNKNOWN, _CALLS = "(unknown)", "(calls)"  # in the place of a service
+_CLIENTS = (
+    "no trial sees how a program calls others; it must use TLS 1.3 and offer ML-DSA, so each cluster of Envoy needs "
+    "tls_maximum_protocol_version: TLSv1_3, and {} in signature_algorithms"
+)
 _SILENT = "its agent did not answer the trial"
 _NO_REPORTS = "it sends no reports, like pods, `caserver cert` and agents before release 0.4.0"
 _GAPS = "some leaves have no record of their holders"
@@ -62,6 +66,8 @@ def result_of(state: CAState, census: Census, question: Question, trial_id: str,
             if reason:
                 (refusing if reason in REFUSALS.values() else unchecked).append(finding)
     unchecked += (TrialFinding(_UNKNOWN, (), each) for each in _unknown(state, census))
+    if question.leaves and census.holdings:
+        unchecked.append(TrialFinding(_CALLS, (), _CLIENTS.format(", ".join(question.leaves).replace("-", ""))))
     return TrialResult(question.root, question.leaves, tuple(accepting), tuple(refusing), tuple(unchecked))
 
 
@@ -115,10 +121,9 @@ def faults(result: TrialResult, consent: Consent) -> list[str]:
         found.append(f"Upgrade the services that refuse. To let them break instead, add -allow-refusal={names}")
     if result.unchecked and not consent.unchecked:
         trial = result.root + "".join(f" -trial-leaf={each}" for each in result.leaves[:1])
-        found.append(
-            f"Try each unchecked program with `caserver doctor -tls=HOST:PORT -trial={trial}`, then add -allow-unchecked"
-        )
-    heading = "the change was refused, because it could break services"
+        doctor = f"`caserver doctor -tls=HOST:PORT -trial={trial}`"
+        found.append(f"Check the unchecked lines yourself, a program with {doctor}, then add -allow-unchecked")
+    heading = "this change could break services"
     return [heading, *lines(result), f"{KNOWN_VERSIONS}.", *found] if found else []
 
 
