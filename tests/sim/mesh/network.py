@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import re
 import ssl
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -109,8 +108,7 @@ class _Wire:
         reader = _Reader(self._receive)
         response = Response(SimpleNamespace(makefile=lambda _: reader), method=method, on_sign=on_sign)
         response.begin()
-        shown = re.sub(r"(?<=reporter=)[0-9a-f]{16}", "NAME", target)  # it depends on a temporary directory
-        self._world.note(f"{self._uplink.name} -> {self._server.name} {method} {shown}: {response.status}")
+        self._world.note(f"{self._uplink.name} -> {self._server.name} {method} {target}: {response.status}")
         if response.status == 200:
             self._uplink.received(target.partition("?")[0], reader.getvalue().partition(b"\r\n\r\n")[2])
         return response

@@ -7,6 +7,7 @@ import hashlib
 import logging
 import os
 import random
+import re
 import tempfile
 import traceback
 from collections import Counter
@@ -38,6 +39,7 @@ from tests.testkit.doubles.fakes import SeededEntropy
 
 RECOVERY = 120.0  # seconds
 _AWAKE = 3.0  # seconds between two skips; agents look at their clocks every 2
+_REPORTER = re.compile("(?<=reporter=)[0-9a-f]{16}")  # it depends on the temporary directory
 _HOSTS = (
     ("a", "joined", ["web", "api"]),
     ("b", "joined", ["db"]),
@@ -124,7 +126,7 @@ class World:
 
     def note(self, text: str) -> None:
         if not self.verdict.done():
-            text = text.replace(str(self.directory), "")
+            text = _REPORTER.sub("NAME", text.replace(str(self.directory), ""))
             self.trace.append(f"day {self.loop.time() / DAY:.2f} {self.loop.lived:.3f} {text}\n")
 
     def logged(self, text: str, *, has_exception: bool) -> None:
