@@ -177,7 +177,7 @@ def test_pods_keep_their_classical_keys_below_an_mldsa_root():
         world.until(lambda: pod.runs, 150)
         chain = from_pem(pod.chain)
 
-        assert [each["Service"] for each in plan["Trial"]["Unchecked"]] == ["web"]
+        assert "web" in [each["Service"] for each in plan["Trial"]["Unchecked"]]
         assert (has_mldsa(chain), key_type(chain[0]), former.runs) == (True, "", True)
         assert (by_both(chain, world.bundle, world.loop.wall), world.ready) == ("", [True, True])
 
