@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.consent import consent_query
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes, options
 from caserver.cli.out_files import is_stream, output_file
 from caserver.cli.output import as_json, complain, emit, format_flag, table
@@ -71,7 +72,9 @@ def _is_same_kind(former: bytes, new: Meta) -> bool:
 
 def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
     source, dry_run = _file(parsed), parsed.switch("dry-run")
-    path, query = ("/v1/snapshot/plan", {}) if dry_run else ("/v1/snapshot", {"report": "true"})
+    path, query = (
+        ("/v1/snapshot/plan", {}) if dry_run else ("/v1/snapshot", {"report": "true", **consent_query(parsed)})
+    )
     failure = "Error planning the restore" if dry_run else "Error restoring snapshot"
     try:
         with open_snapshot(source) as file:
@@ -254,7 +257,9 @@ COMMANDS = (
         example="caserver restore -dry-run backup.snap",
         subject=_BACKUP,
         flags=api_flags(
-            Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING), format_flag("text", "json")
+            Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),
+            Flag("allow-unchecked", "Let the backup bring ML-DSA back without a trial.", takes=Takes.NOTHING),
+            format_flag("text", "json"),
         ),
         run=_restore,
     ),

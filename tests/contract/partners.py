@@ -77,8 +77,8 @@ class Side(Fleet):
     async def backup(self):
         return unchunked((await get(self.world, "/v1/snapshot")).body)
 
-    async def restore(self, backup):
-        return read(await self.world.fetch("PUT", "/v1/snapshot?report", {"X-Consul-Token": MASTER}, backup))
+    async def restore(self, backup, query=""):
+        return read(await self.world.fetch("PUT", f"/v1/snapshot?report{query}", {"X-Consul-Token": MASTER}, backup))
 
     async def problems(self):
         health = json.loads((await get(self.world, "/v1/operator/autopilot/health")).text)

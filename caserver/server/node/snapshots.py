@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import structlog
 from immutables import Map
@@ -16,7 +17,7 @@ from msgspec import structs
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Unavailable
+from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.restoration import require_keys
 from caserver.server.authority.rotation.barred_roots import checked_restore
@@ -32,7 +33,7 @@ from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.login import HOST_METHOD, Host
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import NONCE_BYTES
-from caserver.server.state.views.restore_report import RestoreReport, restore_report
+from caserver.server.state.views.restore_report import RestoreReport, restore_report, untried_algorithms
 
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
 _REQUEST_ID_BYTES = 16
@@ -92,17 +93,18 @@ class Backups:
         require_keys(snapshot.key_ids, self._log.leadership, self._keys)
         return await self._workers.run(self._report, self._log.state, snapshot.state)
 
-    async def restore(self, caller: Caller, data: bytes) -> tuple[int, RestoreReport]:
+    async def restore(self, caller: Caller, data: bytes, *, allow_unchecked: bool = False) -> tuple[int, RestoreReport]:
         """Verify a snapshot and replace the state by it; return the new index and the effects.
 
-        InvalidArchive: nothing was changed.
+        InvalidArchive: nothing was changed. ``allow_unchecked`` lets the backup bring ML-DSA back to a running mesh.
         """
         snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
-        report = await self._workers.run(self._report, self._log.state, snapshot.state)  # refuses before any piece
+        effects = partial(self._report, needs_consent=not allow_unchecked)
+        report = await self._workers.run(effects, self._log.state, snapshot.state)  # refuses before any piece
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
             commit = await self._stage(caller, snapshot)
-            report = await self._workers.run(self._report, self._log.state, snapshot.state)  # with changes meanwhile
+            report = await self._workers.run(effects, self._log.state, snapshot.state)  # with changes meanwhile
             index = (await self._leader.execute(caller, commit)).index
         except CaserverError as exc:
             done = await self._abort(caller, exc)
@@ -115,9 +117,12 @@ class Backups:
             _log.warning("the restore has a warning", warning=warning)
         return index, report
 
-    def _report(self, state: CAState, snapshot: CAState) -> RestoreReport:
+    def _report(self, state: CAState, snapshot: CAState, *, needs_consent: bool = False) -> RestoreReport:
         now = epoch_seconds(self._clock)
         after = checked_restore(state, snapshot, self._log.leadership, now)
+        # A new cluster takes over a mesh that has had these algorithms. The same CA has left them, perhaps for a reason.
+        if needs_consent and state.cluster_id == after.cluster_id and (untried := untried_algorithms(state, after)):
+            raise InvalidArchive(f"nothing was restored: {untried}. To accept that, add -allow-unchecked")
         is_own = False
         with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
             is_own = self._keys.origin(state) == self._keys.origin(snapshot)

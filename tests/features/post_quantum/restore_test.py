@@ -24,6 +24,7 @@ from tests.features.post_quantum.rig import CA, EC, MLDSA, OLD, able_fleet, conf
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 FILE = {"TrustDomain": "eu.example", "Profile": "file", "Bundle": document(EU)}
+OTHER_ID = "99999999-1111-4222-8333-444455556666"
 run = hosts_test.run
 
 
@@ -54,7 +55,7 @@ async def grant(side, service, key_type):
 async def test_a_restored_mldsa_root_signs_and_a_revocation_needs_no_trial(side):
     await to_mldsa(side, LeafKeyType="mldsa-44")
     backup, saved = await side.backup(), side.state.active_root.id
-    async with able_fleet(seed=2, tls_library=lambda: OLD) as fleet:
+    async with able_fleet(seed=2, cluster_id=OTHER_ID, tls_library=lambda: OLD) as fleet:
         new = Side(fleet.world)
         assert "gets an mldsa-65 root and mldsa-44 leaves without a trial" in await warnings(new, backup)
 
@@ -106,9 +107,22 @@ async def test_the_plan_names_partners_that_an_mldsa_root_cuts_off_and_doctor_do
     problem = "eu.example cannot learn of new or withdrawn roots"
 
     assert problem in await warnings(side, backup)
-    await side.restore(backup)
+    await side.restore(backup, "&allow-unchecked")
     assert problem in await run("doctor", None)
     read(await side.add(**FILE, Replace=True))  # as after an impostor
+
+
+async def test_a_backup_brings_mldsa_back_only_with_the_flag(side, run, tmp_path):
+    await to_mldsa(side)
+    (file := tmp_path / "backup.snap").write_bytes(await side.backup())
+    await side.do("undo")
+
+    refusal = await run(f"restore {file}", 1)
+    assert "the mesh gets an mldsa-65 root without a trial" in refusal
+    assert ("add -allow-unchecked" in refusal, side.state.active_root.key_type) == (True, "ec")
+
+    await run(f"restore -allow-unchecked {file}")
+    assert side.state.active_root.key_type == "mldsa"
 
 
 async def test_the_plan_knows_the_key_types_of_grants(side):

@@ -54,7 +54,7 @@ def withdraw_at_once(world: World) -> None:
 def restore(world: World) -> None:
     backup = _backup(world)
     world.chores.append(world.operator.compare_hosts)
-    world.operator.call("PUT", "/v1/snapshot", backup.snapshot)
+    world.operator.call("PUT", "/v1/snapshot?allow-unchecked", backup.snapshot)
 
 
 def restore_into_new_cluster(world: World) -> None:

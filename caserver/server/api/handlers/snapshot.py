@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from caserver.errors import InvalidQuery
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.consent import UNCHECKED
 from caserver.server.api.documents.ca import Document
 from caserver.server.api.freshness import confirm, fresh_state, metadata, reached
 from caserver.server.state.views.restore_report import Effect, Kind
@@ -50,7 +51,9 @@ async def put_snapshot(node: NodeView, call: Call) -> Reply:
         raise InvalidQuery("nothing was restored: for a dry run, use PUT /v1/snapshot/plan")
     wants_report = call.options.flag("report")
     await confirm(node)
-    index, report = await node.backups.restore(call.caller(node), call.body)
+    index, report = await node.backups.restore(
+        call.caller(node), call.body, allow_unchecked=call.options.flag(UNCHECKED)
+    )
     await reached(node, index)
     return json_reply(node, call, RestoreReport.from_attributes(report)) if wants_report else Reply()
 

@@ -448,7 +448,10 @@ ROUTES: tuple[Route, ...] = (
         "/v1/snapshot",
         snapshot.put_snapshot,
         needs(cluster.CommitRestore),
-        parameters=(Parameter("report", "Answers with the effects, as /v1/snapshot/plan does.", Present),),
+        parameters=(
+            Parameter("report", "Answers with the effects, as /v1/snapshot/plan does.", Present),
+            Parameter(consent.UNCHECKED, "Lets the backup bring ML-DSA back without a trial.", _Flag),
+        ),
         media_takes="application/octet-stream",
         body_max=ARCHIVE_MAX,
         protected=True,

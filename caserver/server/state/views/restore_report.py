@@ -8,7 +8,7 @@ from typing import Literal
 from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
-from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, MLDSA
+from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
@@ -149,15 +149,7 @@ def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Itera
 def _algorithm_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
     """Warn if the algorithms change. A restore has no trial, because it must work while the mesh is down."""
     old, saved, new = map(Algorithms.of, (before, snapshot, after))
-    arriving = [f"an {new.root} root"] if new.root not in {"", old.root} else []
-    if not arriving and _has_mldsa_root(after) and not _has_mldsa_root(before):
-        arriving = ["a former ML-DSA root"]
-    arriving += (f"{each} leaves" for each in sorted(new.new_leaves(old)))
-    if arriving:
-        yield (
-            f"the mesh gets {' and '.join(arriving)} without a trial, so programs and servers that lack ML-DSA may fail. "
-            f"{KNOWN_VERSIONS}; `caserver doctor` names such servers"
-        )
+    yield from filter(None, [untried_algorithms(before, after)])
     if old.root and not new.root:
         yield f"a classical root replaces the {old.root} root, so no certificate is post-quantum any longer"
     elif lost := sorted(
@@ -170,8 +162,19 @@ def _algorithm_warnings(before: CAState, snapshot: CAState, after: CAState) -> I
         yield f"the cluster keeps the present key types of services, so these differ from the snapshot: {first_few(kept)}"
 
 
-def _has_mldsa_root(state: CAState) -> bool:
-    return any(each.key_type == MLDSA for each in state.roots)
+def untried_algorithms(before: CAState, after: CAState) -> str:
+    """Say which ML-DSA a restore brings to the mesh; empty if it brings none."""
+    old, new = Algorithms.of(before), Algorithms.of(after)
+    arriving = [f"an {new.root} root"] if new.root not in {"", old.root} else []
+    if not arriving and after.has_mldsa_root and not before.has_mldsa_root:
+        arriving = ["a former ML-DSA root"]
+    arriving += (f"{each} leaves" for each in sorted(new.new_leaves(old)))
+    if not arriving:
+        return ""
+    return (
+        f"the mesh gets {' and '.join(arriving)} without a trial, so programs and servers that lack ML-DSA may fail. "
+        f"{KNOWN_VERSIONS}; `caserver doctor` names such servers"
+    )
 
 
 def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
