@@ -7,6 +7,8 @@ import pytest
 from caserver.common.key_types import MLDSA_KEYS
 from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX
 from caserver.pki.sizes import der_bytes
+from caserver.server.raft.engine import COMMAND_BYTES_MAX
+from caserver.server.state.machine.codec import encode_command
 from tests.contract.acl_world import get, put
 from tests.contract.revoking import read
 from tests.features.post_quantum.rig import CA, EC, MLDSA, able_fleet, configure, to_mldsa, with_trial
@@ -38,6 +40,7 @@ class Story:
         assert sum(sizes[1:]) <= CROSS_SIGNED_BYTES_MAX
         assert sum(sizes) + 8 + 5 * len(sizes) < HANDSHAKE_MAX
         assert self.fleet.state.active_root.id in self.accepting()
+        assert max(len(encode_command(each)) for each in self.world.leader_log.applied()) <= COMMAND_BYTES_MAX
         found = read(await get(self.world, f"{CA}/chains"))
         if found["Remedy"]:
             named = {each.id for each in self.fleet.state.roots if each.id[:8] in found["Result"]}

@@ -31,6 +31,7 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.removals import withdrawn_ids
+from caserver.server.state.machine.trust_apply import link_name
 from caserver.server.state.settings.config_reader import SHARED_KEYS
 from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.server.state.stored import commands
@@ -249,7 +250,8 @@ def _shortening(state: CAState, gone: Sequence[CARoot], request_id: str, now: in
     in_use = dict.fromkeys(pem for root_id, pem in links if after.root(root_id) and describe(pem).not_after >= now)
     steps = tuple(f"Take the {named(load_certificate(pem))} out of all chains." for pem in in_use)
     plan = Plan(Effect.STORE if steps else Effect.NOTHING, state.configuration_index, steps=steps)
-    return plan, DropLinks(request_id, now, state.roots_index, links)
+    names = tuple((root_id, link_name(state, pem)) for root_id, pem in links)
+    return plan, DropLinks(request_id, now, state.roots_index, names)
 
 
 def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: bool) -> list[CARoot]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import assert_never
 
 from msgspec import UNSET
@@ -19,6 +20,7 @@ from caserver.server.state.stored.commands import (
     SetPendingKey,
     TrustCommand,
 )
+from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
@@ -74,6 +76,11 @@ def distrust_root(state: CAState, command: DistrustRoot) -> Step:
     ), Applied(index)
 
 
+def link_name(state: CAState, pem: str) -> str:
+    """Return how ``DropLinks`` names a certificate. The links of nine ML-DSA roots would not fit into a command as PEM."""
+    return sha256(pem.encode()).hexdigest() if state.level >= MLDSA_LEVEL else pem
+
+
 def drop_links(state: CAState, command: DropLinks) -> Step:
     """Shorten chains before a withdrawal. The epoch stays, because no leaf is replaced."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
@@ -84,7 +91,8 @@ def drop_links(state: CAState, command: DropLinks) -> Step:
         return state, Refused(Reason.STALE_INDEX, f"roots or configuration changed at {state.roots_index}")
     index, roots = state.next_index, []
     for root in state.roots:
-        kept = tuple(pem for pem in root.intermediates if (root.id, pem) not in command.links)
+        named = {name for root_id, name in command.links if root_id == root.id}
+        kept = tuple(pem for pem in root.intermediates if named.isdisjoint((pem, link_name(state, pem))))
         dropped = dict.fromkeys((*(root.dropped or ()), *(pem for pem in root.intermediates if pem not in kept)))
         roots.append(replace(root, intermediates=kept, dropped=tuple(dropped) or UNSET, modify_index=index))
     return replace(

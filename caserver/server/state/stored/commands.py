@@ -197,7 +197,7 @@ class DropLinks(_Command, frozen=True):
     request_id: str
     at: int
     expect_index: Index  # of the roots
-    links: tuple[tuple[RootID, str], ...]  # a root, and one of its intermediates
+    links: tuple[tuple[RootID, str], ...]  # a root, and one of its intermediates: PEM, or its ``link_name``
 
 
 class BeginRevocation(_Command, frozen=True):
