@@ -57,11 +57,13 @@ class Story:
                 return read(await put(self.world, f"{CA}/rotate?{query}"))
             return read(await configure(self.fleet, settings, f"allow-unchecked&{query}"))
 
-        plan = await send("")
+        plans = await send("plan"), await send("")
         await self.check()
         assert former.id in self.accepting()
-        warned = {each for each in before if any(each in text and "none for" in text for text in plan["Warnings"])}
-        assert warned == before - self.accepting()
+        for plan in plans:
+            warnings = [text for text in plan["Warnings"] if "none for these roots" in text]
+            assert {each for each in before if each in "".join(warnings)} == before - self.accepting()
+            assert len(warnings) <= 1
 
     async def undo(self):
         former = self.fleet.state.former_root

@@ -28,7 +28,12 @@ from caserver.server.authority.rotation.intent import Intent
 from caserver.server.authority.rotation.path_limits import limit_warnings
 from caserver.server.authority.rotation.plan_texts import chain_effect, effects, name_warnings, steps
 from caserver.server.authority.rotation.returning_root import return_warnings, returning_roots
-from caserver.server.authority.rotation.root_change import expected_root_change, with_effective, with_pods
+from caserver.server.authority.rotation.root_change import (
+    expected_root_change,
+    left_behind_warning,
+    with_effective,
+    with_pods,
+)
 from caserver.server.operations.ca import Effect, Plan, RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.device_keys import is_destroyed
@@ -188,6 +193,7 @@ def _warnings(decision: _Decision) -> Iterator[str]:
     yield from distrust_warnings(state, state.root(intent.distrusts))
     if rotation:
         yield from rotation_warnings(state, is_cross_signed=way.is_promised)
+        yield from left_behind_warning(state, wanted, inspection, way, now)
     if rotation:
         after = algorithms_after(state, wanted)
         yield from way_back_warnings(Algorithms.of(state), after, is_cross_signed=way.is_promised)
