@@ -15,7 +15,8 @@ from caserver.server.operations.request import Request
 
 KIB = 1024
 BODY_MAX = 64 * KIB
-LARGE_BODY_MAX = 512 * KIB  # a hundred CSRs, or the longest rules with every character escaped
+LARGE_BODY_MAX = 512 * KIB  # a hundred CSRs of pods, or the longest rules with every character escaped
+SIGN_BODY_MAX = 1280 * KIB  # a hundred CSRs with ML-DSA-87 keys and the longest names
 
 Handler = Callable[[NodeView, Call], Awaitable[Reply]]
 Admission = Callable[[NodeView, Call], Awaitable[None]]

@@ -52,6 +52,18 @@ async def test_a_message_with_the_largest_leaves_fits_into_a_frame():
 
 
 @pytest.mark.slow
+async def test_a_hundred_of_the_largest_csrs_are_signed_in_one_request():
+    async with able_fleet(config=LARGEST) as fleet:
+        csr = csr_of(fleet, MLDSA_KEYS[87].generate(), "x" * MAX_SERVICE_BYTES)
+
+        leaves = read(await put(fleet.world, f"{CA}/sign", {"CSRs": [csr] * 100}))
+        refused = await put(fleet.world, f"{CA}/sign", {"CSRs": [csr] * 101})
+
+    assert ["CertPEM" in each for each in leaves] == [True] * 100
+    assert (refused.status, "100" in refused.text) == (400, True)
+
+
+@pytest.mark.slow
 async def test_leaves_that_could_not_be_signed_in_time_are_refused_at_once():
     async with able_fleet(config=MLDSA | UNLIMITED | {"PrivateKeyBits": 44}) as fleet:
         body = {"CSRs": [csr_of(fleet, new_key())] * 100}

@@ -22,6 +22,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
 from caserver.pki import bundle_list, effect_report
 from caserver.pki.certificates import load_certificate
+from caserver.pki.csr import MAX_CSR_CHARS
 from caserver.pki.java_paths import csr_warnings
 from caserver.pki.post_quantum import trial
 from caserver.pki.spiffe import check_service_name
@@ -52,6 +53,7 @@ from caserver.server.api.freshness import (
     shared,
     with_servers,
 )
+from caserver.server.api.route import LARGE_BODY_MAX
 from caserver.server.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -414,6 +416,8 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
     """
     check_ca(node, call)
     body = documents.decode_sign(call.text)
+    if len(body.csr) > LARGE_BODY_MAX:  # escaped in a frame, it could be too large for a leader of an earlier release
+        raise InvalidRequest(f"the CSR has {len(body.csr)} characters; the limit is {MAX_CSR_CHARS}")
     caller, holder = call.caller(node), call.holder(node)
     terms = _terms(node, body, ledger_name(holder, _reporter(call)))
     if body.csr:

@@ -73,7 +73,17 @@ from caserver.server.api.handlers import (
 )
 from caserver.server.api.handlers.ca_status import CAStatus, LiveLeaves
 from caserver.server.api.metrics import Metrics
-from caserver.server.api.route import FRESHNESS, LARGE_BODY_MAX, READ, Handler, Parameter, Present, Route, needs
+from caserver.server.api.route import (
+    FRESHNESS,
+    LARGE_BODY_MAX,
+    READ,
+    SIGN_BODY_MAX,
+    Handler,
+    Parameter,
+    Present,
+    Route,
+    needs,
+)
 from caserver.server.api.routes import openapi
 from caserver.server.api.routes.acl import ACL_ROUTES
 from caserver.server.api.routes.federation import FEDERATION_ROUTES, JWT_ROUTES
@@ -233,7 +243,7 @@ ROUTES: tuple[Route, ...] = (
             Parameter(effect_report.REPORTER, "The Reporter of the reports on these leaves, or transient.", str),
         ),
         media_takes=connect_ca.PEM_TYPE,
-        body_max=LARGE_BODY_MAX,
+        body_max=SIGN_BODY_MAX,
         protected=True,
     ),
     replace(

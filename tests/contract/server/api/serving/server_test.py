@@ -433,7 +433,7 @@ async def test_invalid_http_gets_a_bare_400(request_bytes: bytes) -> None:
     assert (answered.status, answered.body, "Server" in answered.headers) == (400, b"", False)
 
 
-@pytest.mark.parametrize(("path", "limit"), [(CONFIGURATION, 64 * KIB), (SIGN, 512 * KIB)])
+@pytest.mark.parametrize(("path", "limit"), [(CONFIGURATION, 64 * KIB), (SIGN, 1280 * KIB)])
 async def test_a_body_over_the_limit_is_413(path: str, limit: int) -> None:
     async with running() as world:
         announced = await world.fetch("PUT", path, body=b"x" * (limit + 1))
