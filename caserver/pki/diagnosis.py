@@ -103,7 +103,7 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     ]
     accepting = bundle.accepting(issuers, chain, now)
     # A root may be listed only because leaves of a later former root have chains to it.
-    former = [] if is_full([len(each.public_bytes(Encoding.DER)) for each in chain]) else accepting
+    former = [] if _is_full(chain, accepting, now) else accepting
     passed = [each for root in former for each in bundle.accepting(root.chain(now), (), now)]
     refusing = [root for root in bundle.roots if root not in (*accepting, *passed) and unexpired([root.pem], now)]
     sure = _within_overlap(bundle, issuers, chain, now)
@@ -115,6 +115,13 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
         if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):
             return _strict_check("chains", root, fault, now)
     return _check_new_chains(bundle, active, issuers, now) or _acceptance_check(sure, bundle)
+
+
+def _is_full(chain: Sequence[x509.Certificate], reached: Sequence[Root], now: datetime) -> bool:
+    """Return whether the chain lacks the room to go on from the roots that it has reached."""
+    further = [each for root in reached for each in root.chain(now)[:1] if each not in chain]
+    sizes, others = ([len(each.public_bytes(Encoding.DER)) for each in found] for found in (chain, further))
+    return is_full(sizes, max(others, default=0))
 
 
 def _issuers_under(root: x509.Certificate, issuers: list[x509.Certificate]) -> list[x509.Certificate]:

@@ -16,7 +16,6 @@ from caserver.pki.post_quantum.parameters import SETS, name_of
 KeyType = tuple[str, int]  # such as ("ec", 256)
 
 _P256 = ("ec", 256)
-_LARGEST_LINK = 7700  # ML-DSA-87
 _CA, _LEAF = 385, 483  # without keys and signature; the leaf with a P-256 key
 _KEYS = {("ec", 224): 80, ("ec", 256): 91, ("ec", 384): 120, ("ec", 521): 158, ("rsa", 2048): 294, ("rsa", 4096): 550}
 _SIGNATURES = {("ec", 224): 63, ("ec", 256): 71, ("ec", 384): 103, ("ec", 521): 139}
@@ -44,9 +43,9 @@ def within_limits(links: Sequence[str], *, after: Sequence[int] = ()) -> tuple[s
     return tuple(links[: min(CROSS_SIGNED_MAX - len(after), bisect_right(ends, CROSS_SIGNED_BYTES_MAX))])
 
 
-def is_full(sizes: Sequence[int]) -> bool:
-    """Return whether a chain with links of these sizes may have had no room for a further one."""
-    return len(sizes) >= CROSS_SIGNED_MAX or sum(sizes) + _LARGEST_LINK > CROSS_SIGNED_BYTES_MAX
+def is_full(sizes: Sequence[int], further: int) -> bool:
+    """Return whether a chain with links of these sizes has no room for a link of ``further`` bytes."""
+    return len(sizes) >= CROSS_SIGNED_MAX or sum(sizes) + further > CROSS_SIGNED_BYTES_MAX
 
 
 def _key_bytes(key: KeyType) -> int:

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from caserver.common.key_types import MLDSA_KEYS
-from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX
+from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX, OVERLAP_MIN
 from caserver.pki.sizes import der_bytes
 from caserver.server.raft.engine import COMMAND_BYTES_MAX
 from caserver.server.state.machine.codec import encode_command
@@ -121,3 +121,17 @@ async def test_many_of_the_largest_roots_can_be_removed_at_once(end):
             for step in ("&shorten", ""):
                 read(await put(fleet.world, f"{CA}/withdraw?root={former.id}{step}"))
         await story.check()
+
+
+@pytest.mark.slow
+async def test_a_root_whose_overlap_has_ended_raises_no_alarm_behind_a_long_chain():
+    async with able_fleet() as fleet:
+        first = fleet.state.active_root
+        await to_mldsa(fleet)
+        await fleet.world.clock.advance(OVERLAP_MIN.total_seconds() + 3600)
+        for _ in range(3):
+            read(await put(fleet.world, f"{CA}/rotate"))
+
+        found = read(await get(fleet.world, f"{CA}/chains"))
+
+        assert (fleet.state.root(first.id) is not None, found["Remedy"]) == (True, ""), found
