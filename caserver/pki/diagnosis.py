@@ -109,7 +109,7 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
     sure = _within_overlap(bundle, issuers, chain, now)
     on_path = _on_carried_path(bundle, active, issuers, now)
     if refusing := refusing + [root for root in sure if root not in on_path]:
-        return _refusal_check(refusing, [active, *(root for root in on_path if root in sure)], now)
+        return _refusal_check(refusing, [active, *{*on_path} & {*sure}], now)
     for root in accepting:
         anchor = load_certificate(root.pem)
         if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):

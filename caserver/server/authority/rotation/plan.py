@@ -194,7 +194,6 @@ def _warnings(decision: _Decision) -> Iterator[str]:
     if rotation:
         yield from rotation_warnings(state, is_cross_signed=way.is_promised)
         yield from left_behind_warning(state, wanted, inspection, way, now)
-    if rotation:
         after = algorithms_after(state, wanted)
         yield from way_back_warnings(Algorithms.of(state), after, is_cross_signed=way.is_promised)
     yield from _return_warnings(state.root(intent.returns_to), wanted, now)

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.key_types import PrivateKey
-from caserver.common.lane import Lane
 from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name
@@ -31,6 +31,9 @@ from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import Health, Inspection, OpenKey, Prepared, SignedLeaf, SigningOrder
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import RootID
+
+if TYPE_CHECKING:
+    from caserver.common.lane import Lane
 
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
 _HEALTH_INTERVAL = 3600.0  # seconds
@@ -64,7 +67,6 @@ class BuiltinProvider:
         self._clock = clock
         self._entropy = entropy
         self._workers = workers
-        self._lane = Lane(workers, threads=_MLDSA_THREADS)
         self._root = root
         self._issuer: LeafSigner | None = None
         self._operator_key: OpenKey | None = None  # that of the configuration, once it is open
@@ -138,6 +140,12 @@ class BuiltinProvider:
     async def check_health(self, now: datetime) -> Health:
         """Return a healthy state: there is no server and no token to watch."""
         return Health(check_again_in=_HEALTH_INTERVAL)
+
+    @cached_property
+    def _lane(self) -> Lane:
+        from caserver.common.lane import Lane  # noqa: PLC0415 - commands that only validate must not load asyncio
+
+        return Lane(self._workers, threads=_MLDSA_THREADS)
 
     def _require_root(self) -> Root:
         if self._root is None:

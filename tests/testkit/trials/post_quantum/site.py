@@ -168,7 +168,7 @@ class Site:
         token = self.cluster.leader().put("/v1/acl/token", rights, token=MANAGEMENT).json()["SecretID"]
         machine.environ = {"CASERVER_HTTP_TOKEN": token, "PYTHONPATH": str(ROOT)}
         ports = (machine.port(PYTHON), machine.port(FROM_PYTHON), f"{self.ports['web']},{self.ports['orders']}")
-        machine.run("api", new_openssl.PYTHON, "-m", f"{__package__}.service", *map(str, ports), *self._relays)
+        machine.run("api", new_openssl.PYTHON, "-m", f"{__package__}.python_peer", *map(str, ports), *self._relays)
 
     def _start_calling_nginx(self) -> Machine:
         machine = self._machine("shop-1")
