@@ -58,7 +58,11 @@ def test_a_restore_at_the_first_level_has_no_rule_for_later_members():
 
     after = restored_state(cluster, snapshot, NOW)
 
-    assert [name for name in later if getattr(after, name) != getattr(snapshot, name)] == ["raised_to", "edits"]
+    assert [name for name in later if getattr(after, name) != getattr(snapshot, name)] == [
+        "raised_to",
+        "edits",
+        "trial",
+    ]
 
 
 @pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL))

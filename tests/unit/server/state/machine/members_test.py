@@ -114,7 +114,7 @@ def test_a_new_cluster_gets_every_member_from_a_backup():
     after = restored_state(CAState(raised_to=HIGHEST_LEVEL), Examples().state(), NOW)
 
     # Work in progress ends, and no client repeats a request in another cluster. A backup is no evidence of edits.
-    assert NAMES - differing(after, EMPTY) == {"change", "restoring", "requests", "edits"}
+    assert NAMES - differing(after, EMPTY) == {"change", "restoring", "trial", "requests", "edits"}
 
 
 def test_a_backup_of_the_same_ca_replaces_few_members_without_a_rule():
@@ -158,6 +158,6 @@ def test_the_audit_trail_shows_every_decision():
         *COUNTERS,
         *("cluster_id", "first_cluster_id", "chosen_domain", "sealed_hmac_key"),  # set once, or by a restore
         "inheritance",  # only a restore decides it
-        *("requests", "restoring"),  # work in progress
+        *("requests", "restoring", "trial"),  # work in progress
         *("ledger", "cleanups", "revocation", "removals", "edits"),  # the lines of their commands name each entry
     }

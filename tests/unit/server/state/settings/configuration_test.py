@@ -439,7 +439,7 @@ class TestConfigFaults:
             "Config.PrivateKeyBits: 7 does not fit an EC key; use 224, 256, 384 or 521",
             (
                 "Config.Leaf: unknown key; known keys are AllowRootCertWithoutURI, AutoRotate, CSRMaxConcurrent, CSRMaxPerSecond, ClusterID, IntermediateCertTTL, "
-                "LeafCertTTL, LeafCommonName, LeafDNSNames, PrivateKey, PrivateKeyBits, PrivateKeyType, RootCert, RootCertTTL, RotationPeriod, "
+                "LeafCertTTL, LeafCommonName, LeafDNSNames, LeafKeyType, PrivateKey, PrivateKeyBits, PrivateKeyType, RootCert, RootCertTTL, RotationPeriod, "
                 "SkipValidate, TrustDomain"
             ),
         ]
