@@ -3,7 +3,7 @@
 All leaves of a trial have expired, so the evidence is the difference between the answers of a program:
 
 * If it answers an ML-DSA chain in another way than the control, it refuses that chain.
-* If it tells that chain from a copy with a wrong signature, it has verified ML-DSA.
+* If a copy with a wrong signature gets a refusal of its own, the program has verified ML-DSA.
 * Otherwise its answers say nothing. nginx, for example, refuses a client only after its request, and Go looks at the expiry
   first. Then the algorithms that the program offers in its handshake decide.
 """
@@ -57,7 +57,10 @@ def _verdict(shake: Shake, root: str, leaf: TrialLeaf, control: Handshake) -> Ve
         return Verdict.ACCEPTS
     first, *rest = read_all(leaf.chain)
     forged = TrialLeaf(leaf.key_type, "".join(map(to_pem, (with_wrong_signature(first), *rest))), leaf.key)
-    return Verdict.NOT_OFFERED if _answer(_shaken(shake, forged)) == answer else Verdict.ACCEPTS
+    if (objection := _answer(_shaken(shake, forged))) == answer:
+        return Verdict.NOT_OFFERED
+    is_missing = answer and objection in {"", _HUNG_UP}  # the same refusal may have come late, or been lost
+    return Verdict.NO_HANDSHAKE if is_missing else Verdict.ACCEPTS
 
 
 def _shaken(shake: Shake, leaf: TrialLeaf) -> Handshake:

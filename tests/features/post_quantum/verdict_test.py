@@ -1,0 +1,82 @@
+"""Answers that real programs give only now and then. ``programs_test`` has their usual ones."""
+
+import ssl
+
+import msgspec
+import pytest
+import pytest_asyncio
+
+from caserver.client.post_quantum.programs import verdict_of_program
+from caserver.client.probe import Handshake
+from caserver.pki.certificates import read_first, uri_sans
+from caserver.pki.post_quantum.trial import PATH, Trial, Verdict
+from tests.contract.acl_world import put
+from tests.contract.revoking import read
+from tests.features.post_quantum.rig import able_fleet
+
+ECDSA, MLDSA_65 = bytes.fromhex("0403"), bytes.fromhex("0905")
+EXPIRED, WRONG_SIGNATURE = "SSLV3_ALERT_CERTIFICATE_EXPIRED", "TLSV1_ALERT_DECRYPT_ERROR"
+SILENCE, HANG_UP = "silence", "hang up"
+
+
+@pytest_asyncio.fixture
+async def trials():
+    async with able_fleet() as fleet:
+        queries = {"root": "root=mldsa-65", "leaf": "root=mldsa-65&leaf=mldsa-65"}
+        return {
+            name: msgspec.convert(read(await put(fleet.world, f"{PATH}?{query}"))["Trial"], Trial)
+            for name, query in queries.items()
+        }
+
+
+def sized(data):
+    return len(data).to_bytes(2) + data
+
+
+def program(trial, usual=EXPIRED, forged=EXPIRED, *, schemes=ECDSA, for_certificates=b""):
+    """Return the handshakes of a program that gives the ``usual`` answer to all chains of a trial."""
+    lists = {b"\0\x0d": schemes, b"\0\x32": for_certificates}
+    request = b"\x0d\0" + sized(
+        b"\0" + sized(b"".join(kind + sized(sized(each)) for kind, each in lists.items() if each))
+    )
+
+    def shake(chain, _key):
+        answer = usual if chain in {each.chain for each in (trial.control, *trial.leaves)} else forged
+        error = ssl.SSLError(answer)
+        error.reason = answer
+        return Handshake(trial.control.chain, request, error if "ALERT" in answer else None, answer == HANG_UP)
+
+    return shake
+
+
+@pytest.mark.parametrize(
+    ("usual", "forged", "verdict"),
+    [
+        (EXPIRED, WRONG_SIGNATURE, Verdict.ACCEPTS),
+        (SILENCE, WRONG_SIGNATURE, Verdict.ACCEPTS),
+        (SILENCE, HANG_UP, Verdict.ACCEPTS),  # nginx with TLS 1.2
+        (EXPIRED, EXPIRED, Verdict.NOT_OFFERED),
+        (SILENCE, SILENCE, Verdict.NOT_OFFERED),
+        (EXPIRED, SILENCE, Verdict.NO_HANDSHAKE),  # on a busy host, the alert comes after the wait for it
+        (EXPIRED, HANG_UP, Verdict.NO_HANDSHAKE),
+        (HANG_UP, SILENCE, Verdict.NO_HANDSHAKE),
+    ],
+)
+def test_only_another_refusal_shows_that_a_program_has_noticed_a_wrong_signature(trials, usual, forged, verdict):
+    trial = trials["root"]
+
+    assert verdict_of_program(program(trial, usual, forged), trial) is verdict
+
+
+def test_another_program_at_the_address_does_not_answer_for_the_service(trials):
+    trial = trials["root"]
+    shake, (shown,) = program(trial, schemes=MLDSA_65), uri_sans(read_first(trial.control.chain))
+
+    assert verdict_of_program(shake, trial, shown) is Verdict.ACCEPTS
+    assert verdict_of_program(shake, trial, f"{shown}-2") is Verdict.NO_HANDSHAKE
+
+
+def test_an_offer_for_certificates_covers_the_root_but_not_the_keys_of_leaves(trials):
+    found = {name: verdict_of_program(program(each, for_certificates=MLDSA_65), each) for name, each in trials.items()}
+
+    assert found == {"root": Verdict.ACCEPTS, "leaf": Verdict.NOT_OFFERED}
