@@ -6,6 +6,7 @@ import socket
 import ssl
 from contextlib import ExitStack, closing
 
+import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import pkcs12
 
@@ -16,7 +17,8 @@ from caserver.client.spiffe_messages import DiscoveryRequest, DiscoveryResponse,
 from caserver.client.workload_api import WorkloadAPI
 from caserver.host.workload.process import Agent, Machine
 from caserver.pki import tls
-from caserver.pki.effect_report import Obstacle
+from caserver.pki.effect_report import TAG_LENGTH, Obstacle
+from caserver.pki.post_quantum import trial
 from caserver.pki.post_quantum.library import has_mldsa
 from tests.features.federation.agent_test import HurriedClock, listens, running, settings_of, until
 from tests.features.post_quantum.rig import key_of
@@ -196,3 +198,13 @@ async def test_a_bundle_endpoint_serves_no_bundle_without_the_mldsa_root_and_rec
             ca.rotate(keep=False)
             grant(ca, "")
         await until(lambda: key_in(agent) == EC and get() == (agent.identities.leaves["web"].chain[0], 200))
+
+
+def test_an_identity_accepts_a_trial_only_if_its_python_has_mldsa(ca):
+    ca.take_reports()
+    leaf, trial_id = trial.TrialLeaf("", "", ""), "a" * TAG_LENGTH
+    ca.routes[trial.PATH] = lambda *_: msgspec.json.encode(trial.TrialAnswer(trial.Trial("mldsa-65", (leaf,), leaf)))
+    ca.headers[trial.HEADER] = trial_id
+
+    with serving(ca) as address, Identity("web", servers=[address]):
+        assert ca.reported(trial=trial_id).verdict == ("Accepts" if has_mldsa() else "OldLibrary")

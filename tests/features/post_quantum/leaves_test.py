@@ -9,12 +9,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from caserver.common.key_types import MLDSA_KEYS
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import uses_mldsa
 from caserver.pki.diagnosis import TrustBundle, check_bundle
-from caserver.pki.keys import key_info
+from caserver.pki.keys import key_info, public_key_der
+from caserver.server.acl.permissions import Caller
 from caserver.server.authority.rotation.former_roots import configuration_with
+from caserver.server.operations.ca import ServiceKey, SignForClients
+from caserver.server.state.views.leaf_contents import OUTDATED
 from tests.contract.acl_world import MASTER, get, put
-from tests.contract.revoking import read
+from tests.contract.revoking import new_key, read
 from tests.features.post_quantum.rig import CA, EC, MLDSA, able_fleet, configure, key_of, to_mldsa, with_trial
 from tests.testkit.rigs.nodes import operator_root, split_chain
 
@@ -219,3 +223,13 @@ async def test_a_rotation_after_an_undo_does_not_fail_the_check_of_the_chains(fl
     check = check_bundle(bundle, fleet.world.clock.now())
 
     assert (len(bundle.roots), check.is_warning) == (3, True)
+
+
+async def test_a_server_that_lags_must_ask_again_for_a_key_of_the_former_type(fleet):
+    await to_mldsa(fleet, LeafKeyType="mldsa-65")
+    keys = new_key(), MLDSA_KEYS[44].generate(), MLDSA_KEYS[65].generate()
+    wanted = tuple(ServiceKey("web", public_key_der(each.public_key()), Secret(MASTER), "") for each in keys)
+
+    answer = await fleet.world.node.leader.execute(Caller(source="n1"), SignForClients(wanted))
+
+    assert [each.revision for each in answer.results] == [OUTDATED, OUTDATED, (await granted(fleet))["Revision"]]

@@ -6,6 +6,7 @@ from cryptography import x509
 
 from caserver.pki.certificates import is_issued_by, load_certificate, read_all, uri_sans
 from caserver.server.internode.releases import Release
+from caserver.server.state.machine.apply import apply
 from caserver.server.state.stored.commands import SetTrial
 from tests.contract.acl_world import MASTER, get, put, stored_by
 from tests.contract.revoking import read
@@ -319,3 +320,38 @@ async def test_a_second_trial_does_not_replace_the_open_one(fleet):
     read(await configure(fleet, MLDSA, meanwhile=ask_again))
 
     assert (seen, fleet.state.active_root.key_bits) == ([409], 65)
+
+
+async def test_a_trial_does_not_count_for_other_key_types(fleet):
+    await fleet.agent("web-1")
+    await to_mldsa(fleet, LeafKeyType="mldsa-65")
+    read(await put(fleet.world, f"{CA}/undo"))
+
+    async def end_the_setting():
+        body = b'{"Config": {"LeafKeyType": "ec"}}'
+        read(await fleet.world.fetch("PATCH", f"{CA}/configuration", {"X-Consul-Token": MASTER}, body))
+
+    answer = await configure(fleet, MLDSA, "allow-unchecked", meanwhile=end_the_setting)
+
+    assert (answer.status, answer.text) == (409, "the CA has changed during the trial; repeat the command")
+
+
+async def test_the_trial_of_a_root_has_a_chain_for_each_key_type_that_it_brings_back(fleet):
+    await fleet.agent("web-1")
+    await to_mldsa(fleet, LeafKeyType="mldsa-65")
+    read(await with_trial(fleet, "PUT", f"{CA}/service/db?allow-unchecked", {"KeyType": "mldsa-44"}))
+    read(await put(fleet.world, f"{CA}/undo"))
+    seen = []
+
+    async def look():
+        seen.extend(read(await get(fleet.world, f"{CA}/trial"))["Trial"]["Leaves"])
+
+    await with_trial(fleet, "PUT", f"{CA}/undo?plan", meanwhile=look)
+
+    assert [key_of(each["Chain"]) for each in seen] == [("mldsa", 44), ("mldsa", 65)]
+
+
+async def test_the_late_end_of_a_former_trial_leaves_the_present_one_open(fleet):
+    state, _ = apply(fleet.state, SetTrial(1, "present", is_open=True))
+
+    assert apply(state, SetTrial(2, "former", is_open=False))[0].trial == "present"
