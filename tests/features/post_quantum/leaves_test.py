@@ -233,3 +233,16 @@ async def test_a_server_that_lags_must_ask_again_for_a_key_of_the_former_type(fl
     answer = await fleet.world.node.leader.execute(Caller(source="n1"), SignForClients(wanted))
 
     assert [each.revision for each in answer.results] == [OUTDATED, OUTDATED, (await granted(fleet))["Revision"]]
+
+
+@pytest.mark.parametrize("before", [(), (MLDSA, EC)])
+async def test_an_undo_warns_if_the_chain_of_the_former_root_has_mldsa(fleet, before):
+    (web,) = fleet.holders
+    for settings in (*before, MLDSA):
+        read(await configure(fleet, settings, "allow-unchecked"))
+
+    plan = read(await put(fleet.world, f"{CA}/undo"))
+    await web.renew()
+
+    is_warned = any("programs without ML-DSA cannot load them yet" in each for each in plan["Warnings"])
+    assert is_warned == any(map(uses_mldsa, split_chain(web.chain))) == bool(before)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from caserver.common.text.fields import Fault, fault_text
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
-from caserver.pki.certificates import describe, load_certificate
+from caserver.pki.certificates import describe, load_certificate, uses_mldsa
 from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.name_constraints import readable_limits
@@ -31,6 +31,7 @@ from caserver.server.authority.rotation.returning_root import return_warnings, r
 from caserver.server.authority.rotation.root_change import (
     expected_root_change,
     left_behind_warning,
+    new_links,
     with_effective,
     with_pods,
 )
@@ -194,9 +195,18 @@ def _warnings(decision: _Decision) -> Iterator[str]:
     if rotation:
         yield from rotation_warnings(state, is_cross_signed=way.is_promised)
         yield from left_behind_warning(state, wanted, inspection, way, now)
-        after = algorithms_after(state, wanted)
-        yield from way_back_warnings(Algorithms.of(state), after, is_cross_signed=way.is_promised)
+        yield from _way_back_warnings(state, wanted, inspection, way, now)
     yield from _return_warnings(state.root(intent.returns_to), wanted, now)
+
+
+def _way_back_warnings(
+    state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int
+) -> Iterator[str]:
+    """Say what stays of ML-DSA. A returning root keeps its links, and an ML-DSA root may have signed one of them."""
+    before, after = Algorithms.of(state), algorithms_after(state, wanted)
+    if before.root:
+        links = filter(None, new_links(state, inspection.lineage(wanted).root, way, now))
+        yield from way_back_warnings(before, after, is_cross_signed=way.is_promised or any(map(uses_mldsa, links)))
 
 
 def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[str]:
