@@ -42,7 +42,7 @@ class Obstacle(StrEnum):
     COMMAND_FAILED = "CommandFailed"  # ``exec`` or ``exec_roots``
     SOCKET_FAILED = "SocketFailed"  # the socket cannot be opened
     SECRET_REJECTED = "SecretRejected"  # noqa: S105 - a code; Envoy has refused the secret
-    OLD_LIBRARY = "OldLibrary"  # the ssl module of a program with ``Identity`` cannot use the newest leaf
+    OLD_LIBRARY = "OldLibrary"  # the ssl module of ``Identity`` or of ``check`` cannot use the newest leaf
     NOT_LOADED = "NotLoaded"  # ``check`` finds that the program has another leaf or other roots
     CHECK_FAILED = "CheckFailed"  # ``check`` gets no handshake
     WRONG_CLOCK = "WrongClock"  # the newest leaf is invalid by the clock of the host

@@ -66,6 +66,7 @@ class _Sight(Struct, frozen=True):
     has_roots: bool | None = None  # None if the program does not show them
     error: str = ""
     is_proof: bool = False  # the look would have found a withdrawn root
+    failure: Obstacle = Obstacle.CHECK_FAILED  # without a handshake
 
 
 class Check:
@@ -188,7 +189,7 @@ class Check:
                 self.roots = None
             self._run_again(has_leaf=seen.chain == given.leaf.chain, has_roots=seen.has_roots)
         else:
-            self.obstacle = Obstacle.CHECK_FAILED
+            self.obstacle = seen.failure
         self._on_change()
         if self.obstacle != before:
             self._log_change(given, seen)
@@ -208,7 +209,7 @@ class Check:
         log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._workload.check or ("", "")))
         if self.obstacle is None:
             log.info("the program has its identity again")
-        elif self.obstacle == Obstacle.CHECK_FAILED:
+        elif not seen.chain:
             log.warning("cannot check the program", error=seen.error)
         else:
             part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
@@ -246,7 +247,8 @@ class Check:
                 accepts = partial(self._accepts, name)
                 has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
         except UnusableIdentity as exc:
-            return _Sight(error=library_problem(leaf) or str(exc))
+            problem = library_problem(leaf)
+            return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY) if problem else _Sight(error=str(exc))
         except (OSError, ValueError) as exc:
             return _Sight(error=str(exc))
         return _Sight(chain, has_roots, is_proof=is_proof)

@@ -208,3 +208,12 @@ def test_an_identity_accepts_a_trial_only_if_its_python_has_mldsa(ca):
 
     with serving(ca) as address, Identity("web", servers=[address]):
         assert ca.reported(trial=trial_id).verdict == ("Accepts" if has_mldsa() else "OldLibrary")
+
+
+@old_openssl
+@pytest.mark.slow
+async def test_an_agent_without_mldsa_does_not_blame_the_program_that_it_cannot_check(ca, tmp_path):
+    ca.take_reports()
+    to_mldsa(ca)
+    async with running(ca, tmp_path, directory=f"{tmp_path}/files", check=f"{LOOPBACK}:1"):
+        assert await asyncio.to_thread(ca.reported, obstacle=Obstacle.OLD_LIBRARY)

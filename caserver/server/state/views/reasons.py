@@ -35,7 +35,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),
     Obstacle.OLD_LIBRARY: (
         "its Python cannot use a chain with ML-DSA",
-        "run the program on a Python with OpenSSL 3.5 or later",
+        "run the program with Identity, or the agent with check, on a Python with OpenSSL 3.5 or later",
     ),
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
