@@ -56,7 +56,7 @@ class Verdict(StrEnum):
 Judge = Callable[[str, Trial], Verdict]  # gets a service; it may take some seconds
 REFUSALS = {
     Verdict.REFUSES: "the program refuses the chain",
-    Verdict.NOT_OFFERED: "the program does not offer this algorithm in TLS 1.3",
+    Verdict.NOT_OFFERED: "the program does not offer this algorithm in TLS 1.3; Envoy needs it in signature_algorithms",
     Verdict.OLD_LIBRARY: "the Python of its agent or Identity has an OpenSSL without ML-DSA",
 }
 DOUBTS = {

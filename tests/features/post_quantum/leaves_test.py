@@ -164,6 +164,7 @@ async def test_undo_gives_chains_without_any_mldsa_and_a_return_tries_the_leaves
     assert any(each.startswith("all leaves get P-256 keys again") for each in plan["Warnings"])
     again = read(await with_trial(fleet, "PUT", f"{CA}/undo?allow-unchecked"))
     assert again["Trial"]["Leaves"] == ["mldsa-44", "mldsa-65"]
+    assert any(each.startswith("Leaves get ML-DSA keys, too") for each in again["Effects"])
 
 
 async def test_a_new_classical_root_is_cross_signed_and_the_plan_says_what_that_means(fleet):

@@ -34,6 +34,7 @@ _NO_REPORTS = "it sends no reports, like pods, `caserver cert` and agents before
 _GAPS = "some leaves have no record of their holders"
 _READERS = f"a program has lately read /.well-known/spiffe-bundle, which will fail: {NO_BUNDLE_FORM}"
 _TRUSTING = f"another caserver has lately fetched our roots as a partner, which will fail: {NO_BUNDLE_FORM}"
+_REVIVED = "Leaves get ML-DSA keys, too, because LeafKeyType or the key type of a service is still set."
 _WORDS: Mapping[str, str] = {str(code): text for code, text in (REFUSALS | DOUBTS).items()}
 
 
@@ -119,6 +120,7 @@ def faults(result: TrialResult, consent: Consent) -> list[str]:
     if refusing := sorted({each.service for each in result.refusing} - {*consent.refusing}):
         names = quote(",".join(each.replace("%", "%25").replace(",", "%2C") for each in refusing[:_LINES_MAX]))
         found.append(f"Upgrade the services that refuse. To let them break instead, add -allow-refusal={names}")
+        found += _needless(result, consent)
     if result.unchecked and not consent.unchecked:
         trial = result.root + "".join(f" -trial-leaf={each}" for each in result.leaves[:1])
         doctor = f"`caserver doctor -tls=HOST:PORT -trial={trial}`"
@@ -131,7 +133,8 @@ def with_result(plan: Plan, result: TrialResult, consent: Consent) -> Plan:
     """Return the plan with the result of its trial, or a refusal."""
     if found := faults(result, consent):
         return replace(Plan.refused(InvalidConfig("\n".join(found)), plan.modify_index), trial=result)
-    effects = (*lines(result), *plan.effects)
+    is_revived = result.leaves and not any(each.key == "LeafKeyType" for each in plan.changes)
+    effects = (*lines(result), *([_REVIVED] if is_revived else []), *plan.effects)
     return replace(plan, trial=result, effects=effects, warnings=(*plan.warnings, *warnings(result, consent)))
 
 
@@ -139,6 +142,11 @@ def warnings(result: TrialResult, consent: Consent) -> Iterator[str]:
     """Name the services that the operator lets break, and the names that were not needed."""
     refusing = {each.service for each in result.refusing}
     if refusing:
-        yield f"these services have refused the trial, and will fail with the new chains: {first_few(sorted(refusing))}"
-    if needless := sorted({*consent.refusing} - refusing):
+        back = "set the former key type" if result.leaves else "run `caserver connect ca undo`"
+        yield f"these services have refused the trial: {first_few(sorted(refusing))}; if they fail with the new chains, {back}"
+    yield from _needless(result, consent)
+
+
+def _needless(result: TrialResult, consent: Consent) -> Iterator[str]:
+    if needless := sorted({*consent.refusing} - {each.service for each in result.refusing}):
         yield f"-allow-refusal names services that have not refused: {first_few(needless)}"

@@ -245,7 +245,8 @@ class ConfigReader:
             if name_of(kind, bits) not in SETS:
                 self.fault("PrivateKeyBits", f"{bits} does not fit an ML-DSA key", "use 44, 65 or 87")
         elif kind not in ("ec", "rsa"):
-            heading = "private key type must be either 'ec' or 'rsa'"
+            # Consul's text would mislead somebody who has misspelled mldsa.
+            heading = "" if fold(kind).startswith("ml") else "private key type must be either 'ec' or 'rsa'"
             self.fault("PrivateKeyType", f"{quoted(kind)} is not known", 'use "ec", "rsa" or "mldsa"', heading)
         elif kind == "ec" and bits not in _EC_BITS:
             heading = "EC key length must be one of (224, 256, 384, 521) bits"
