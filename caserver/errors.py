@@ -68,6 +68,10 @@ class Conflict(CaserverError):
     """Another change came first; nothing was changed."""
 
 
+class TrialEnded(Conflict):
+    """The leader has tried the mesh for a request, and changed nothing. The server of the client asks again for the change."""
+
+
 class ConnectDisabled(CaserverError):
     """This cluster has no CA. The text is Consul's."""
 

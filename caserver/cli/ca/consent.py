@@ -47,5 +47,8 @@ class Waiting:
         """Tell a user at a terminal why the request takes long. The notice is erased afterwards."""
         with progress.shown_on(sys.stderr):
             if self._may_try:
-                progress.update("Waiting for the trial of ML-DSA chains, which takes up to 45 s ...", line="")
+                progress.update(
+                    "Waiting for the trial of ML-DSA chains, which takes up to 45 s; Ctrl-C cancels the change ...",
+                    line="",
+                )
             yield

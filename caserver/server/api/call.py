@@ -214,6 +214,7 @@ class Call(Struct, frozen=True):
     tail: str = ""  # decoded rest of the path, behind that of the route
     on_block: Callable[[], None] = lambda: None  # call it before the request waits for a change
     send_sign: Callable[[bytes], None] | None = None  # writes a sign of life; None if the client takes none
+    has_client: Callable[[], bool] = lambda: True  # false if the client of a write has gone; its handler runs on
 
     @property
     def text(self) -> str:

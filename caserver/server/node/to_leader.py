@@ -28,6 +28,7 @@ from caserver.errors import (
     NoLeader,
     NotInitialized,
     NotLeader,
+    TrialEnded,
     Unavailable,
 )
 from caserver.server.acl.permissions import Caller
@@ -299,6 +300,8 @@ def _settles(request: Request[Any], error: CaserverError) -> bool:
     """Whether the refusal proves that no earlier attempt succeeded.
 
     The leader refuses a compare-and-set only after a barrier, in a state without an effect of the same request ID. Indexes
-    only grow, so an attempt that is still under way cannot succeed either.
+    only grow, so an attempt that is still under way cannot succeed either. A trial, too, begins only after that barrier.
     """
+    if isinstance(error, TrialEnded):
+        return True
     return isinstance(error, Conflict) and isinstance(request, ChangeConfiguration) and request.cas is not None

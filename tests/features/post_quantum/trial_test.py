@@ -1,5 +1,9 @@
 """No change to ML-DSA happens before the holders have tried its chains."""
 
+import asyncio
+import json
+from datetime import UTC, datetime
+
 import pytest
 import pytest_asyncio
 from cryptography import x509
@@ -10,6 +14,7 @@ from caserver.server.state.machine.apply import apply
 from caserver.server.state.stored.commands import SetTrial
 from tests.contract.acl_world import MASTER, get, put, stored_by
 from tests.contract.revoking import read
+from tests.contract.world import closed
 from tests.features.post_quantum.rig import CA, EC, MLDSA, NEW, OLD, able_fleet, configure, key_of, to_mldsa, with_trial
 from tests.testkit.rigs.nodes import operator_root
 
@@ -61,6 +66,7 @@ async def test_a_refusal_names_the_service_and_changes_nothing(fleet, verdict, q
     assert answer.status == 400
     assert "refuse     legacy on host old-1" in answer.text
     assert "add -allow-refusal=legacy" in answer.text
+    assert ("names services that have not refused: web" in answer.text) == ("web" in query)
     assert (
         "works with OpenSSL 3.5 and later and with Go 1.27; it fails with OpenSSL 3.0, Go 1.26, Java 17" in answer.text
     )
@@ -84,7 +90,7 @@ async def test_a_refusal_is_overridden_by_its_name_with_a_warning(fleet):
 
     assert fleet.state.active_root.key_type == "mldsa"
     assert plan["Warnings"] == [
-        "these services have refused the trial, and will fail with the new chains: legacy",
+        "these services have refused the trial: legacy; if they fail with the new chains, run `caserver connect ca undo`",
         "-allow-refusal names services that have not refused: typo",
     ]
 
@@ -276,6 +282,7 @@ async def test_a_cluster_with_an_older_server_refuses_with_the_remedy(method, pa
     ("settings", "text"),
     [
         ({"PrivateKeyType": "mldsa"}, "PrivateKeyBits: 256 does not fit an ML-DSA key; use 44, 65 or 87"),
+        ({"PrivateKeyType": "ml-dsa"}, 'Config.PrivateKeyType: "ml-dsa" is not known; use "ec", "rsa" or "mldsa"'),
         ({"LeafKeyType": "mldsa"}, '"mldsa" is not known; use ec, mldsa-44, mldsa-65 or mldsa-87'),
         ({"LeafKeyType": "mldsa-65"}, "ML-DSA leaves need an ML-DSA root"),
         (MLDSA | operator_root("ec-256"), "only a generated root can have an ML-DSA key"),
@@ -286,6 +293,7 @@ async def test_a_wrong_setting_is_refused_with_its_remedy(fleet, settings, text)
 
     assert (answer.status, trials(fleet)) == (400, 0)
     assert text in answer.text
+    assert "must be either" not in answer.text
 
 
 @pytest.mark.parametrize(("verdict", "kind"), [("Refuses", "Refusing"), ("", "Unchecked")])
@@ -355,3 +363,27 @@ async def test_the_late_end_of_a_former_trial_leaves_the_present_one_open(fleet)
     state, _ = apply(fleet.state, SetTrial(1, "present", is_open=True))
 
     assert apply(state, SetTrial(2, "former", is_open=False))[0].trial == "present"
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"], ids=["at the leader", "through a follower"])
+async def test_a_client_that_leaves_during_the_trial_cancels_the_change(node):
+    validity = datetime(2020, 1, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC)  # with it, all servers run
+    async with able_fleet(dev=False, node=node, certificate=validity) as fleet:
+        (await fleet.agent("web-1")).is_running = False
+        body = json.dumps({"Config": MLDSA})
+        head = f"PATCH {CA}/configuration?allow-unchecked HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Consul-Token: {MASTER}\r\n"
+        reader, writer = await asyncio.open_connection(*fleet.world.server.addresses[0])
+        writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
+        await fleet.world.leader_log.changed(lambda state, _: bool(state.trial), False)
+
+        writer.write_eof()
+        ending = asyncio.ensure_future(reader.read())
+        while not (await asyncio.wait([ending], timeout=0.002))[0]:
+            await fleet.world.clock.advance(0.5)
+        await closed(writer)
+        await fleet.world.clock.advance(60)
+
+        assert ending.result().endswith(b"the client closed its connection during the trial")
+        assert (bool(fleet.state.trial), fleet.state.active_root.key_type) == (False, "ec")
+        read(await configure(fleet, MLDSA, "allow-unchecked"))
+        assert (trials(fleet), fleet.state.active_root.key_type) == (2, "mldsa")

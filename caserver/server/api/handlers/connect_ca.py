@@ -392,7 +392,7 @@ async def _planned(node: NodeView, call: Call, request: PlannedRequest | Shorten
     if isinstance(request, ChangeConfiguration | UndoRotation):  # no other change can bring ML-DSA
         request = replace(request, consent=consent.consent_of(node, call))
     caller = call.writer(node, request)
-    return json_reply(node, call, Plan.of(await node.leader.execute(caller, request)))
+    return json_reply(node, call, Plan.of(await consent.while_awaited(node, call, caller, request)))
 
 
 def _cas(call: Call) -> int | None:

@@ -85,7 +85,7 @@ async def _changed(node: NodeView, call: Call, request: GrantRequest | RenewLeav
     if not request.service:
         raise InvalidRequest("Must specify the service")
     check_service_name(request.service)
-    answer = await node.leader.execute(call.writer(node, request, call.tail), request)
+    answer = await consent.while_awaited(node, call, call.writer(node, request, call.tail), request)
     await reached(node, answer.index)
     grant = ServiceGrant.of(request.service, answer.grant, answer.key_type)
     return json_reply(node, call, GrantResult(grant, answer.effects, answer.warnings))

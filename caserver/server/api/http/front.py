@@ -169,6 +169,10 @@ class Connection(asyncio.BufferedProtocol):
         self.front.serve()
         return self._linger is None and not self._is_blocked and bool(self.transport.can_write_eof())
 
+    def has_client(self) -> bool:
+        """Return whether the client has neither closed nor lost the connection."""
+        return not (self.has_eof or self.transport.is_closing())
+
     def on_block(self) -> None:
         """Note that the request waits for a change. Then an EOF ends it, because the client is probably gone."""
         self._is_blocked = True

@@ -158,7 +158,7 @@ class Responder:
             is_open = route.permission is None and node.gate.is_valid(call.options.token) is False
             body = await connection.read_body(min(route.body_max, BODY_MAX) if is_open else route.body_max)
             self._outlive(connection)
-            return await route.handler(node, replace(call, body=body))
+            return await route.handler(node, replace(call, body=body, has_client=connection.has_client))
         except CaserverError as exc:
             return self._failed(exc, route)
 

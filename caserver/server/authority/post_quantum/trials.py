@@ -1,8 +1,9 @@
 """Leads a change of algorithms through its trial, on the leader.
 
 The change is decided twice. The first decision finds that it needs a trial. The leader then announces the trial and waits for
-the reports, while other changes, such as a revocation, can go on. The second decision has the result. A new leader
-begins again, because a trial changes nothing.
+the reports, while other changes, such as a revocation, can go on. The second decision has the result. It needs a repetition of
+the request, which only a client that still waits causes (``api.consent``). A new leader begins again, because a trial changes
+nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import first_few
-from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, InvalidRequest, NotLeader
+from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, InvalidRequest, NotLeader, TrialEnded
 from caserver.pki.effect_report import TAG_LENGTH
 from caserver.pki.post_quantum.parameters import SETS
 from caserver.pki.post_quantum.trial import Trial
@@ -43,7 +44,7 @@ from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.holders import Census, TakeCensus
 
 QUIET, LONGEST = 15.0, 45.0  # seconds of waiting: after the last answer, and in all; clients wait for 60
-_LOOK_EVERY = 0.5  # seconds
+_LOOK_EVERY, _RESULT_LASTS = 0.5, 10.0  # seconds
 
 T = TypeVar("T")
 
@@ -56,6 +57,8 @@ class Tried(Struct, frozen=True):
     question: Question
     epoch: int  # of the root that has signed its chains
     result: TrialResult
+    request_id: str
+    ended_at: float  # monotonic
 
 
 class _TrialNeeded(Exception):
@@ -79,19 +82,28 @@ class Trials:
         self._entropy = entropy
         self._turn = asyncio.Lock()
         self._open: Trial | None = None
+        self._ended: Tried | None = None
         self.handlers: Handlers = {ReadTrial: self._read, MakeTrial: self._make}
 
     async def around(self, write: Write, change: Callable[[Tried | None], Awaitable[T]]) -> T:
-        """Return the result of ``change``, which passes its argument to ``result_for``."""
+        """Return the result of ``change``, which passes its argument to ``result_for``; TrialEnded after a trial."""
         try:
-            return await change(None)
+            return await change(self._take_result(write.caller.request_id))
         except _TrialNeeded as needed:
             question = needed.question
         if self._turn.locked():
             raise Conflict("another trial of ML-DSA chains is in progress; try again in a minute")
         async with self._turn:
-            tried = await self._run(write, question)
-        return await change(tried)
+            self._ended = await self._run(write, question)
+        raise TrialEnded("nothing was changed, because the leader changed after the trial; repeat the command")
+
+    def _take_result(self, request_id: str) -> Tried | None:
+        """Return the trial that has just ended for this request. It counts only once."""
+        tried = self._ended
+        if tried is None or tried.request_id != request_id:
+            return None
+        self._ended = None
+        return tried if self._clock.monotonic() < tried.ended_at + _RESULT_LASTS else None
 
     async def result_for(self, state: CAState, after: Algorithms, tried: Tried | None) -> TrialResult | None:
         """Return the result of the trial that a change to these algorithms needs; None if it needs none.
@@ -132,7 +144,7 @@ class Trials:
         result = findings.result_of(self._log.state, census, question, trial_id, epoch_seconds(self._clock))
         counts = {name: len(getattr(result, name)) for name in ("accepting", "refusing", "unchecked")}
         _log.info("trial of ML-DSA chains ended", root=question.root, leaves=question.leaves, **counts)
-        return Tried(question, epoch, result)
+        return Tried(question, epoch, result, write.caller.request_id, self._clock.monotonic())
 
     async def _begin(self, question: Question, trial_id: str, attempt: Attempt) -> int:
         self._open = await self._chains.make(attempt.state, question)
