@@ -69,7 +69,7 @@ class Conflict(CaserverError):
 
 
 class TrialEnded(Conflict):
-    """The leader has tried the mesh for a request, and changed nothing. The server of the client asks again for the change."""
+    """The trial of a request has ended, and nothing was changed yet. The server of the client repeats the request."""
 
 
 class ConnectDisabled(CaserverError):

@@ -17,6 +17,7 @@ from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
 from caserver.server.state.views.levels import require_level
 
 PARAMETERS = REFUSAL, UNCHECKED = "allow-refusal", "allow-unchecked"
+_TRIALS_MAX = 2  # whose results a request can use; a new leader lacks the first result, and begins again
 
 
 def consent_of(node: NodeView, call: Call) -> Consent | UnsetType:
@@ -36,8 +37,9 @@ async def while_awaited(node: NodeView, call: Call, caller: Caller, request: Req
     pressed Ctrl-C meanwhile.
     """
     caller = replace(caller, request_id=caller.request_id or node.entropy.bytes(16).hex())
-    with suppress(TrialEnded):
-        return await node.leader.execute(caller, request)
-    if not call.has_client():
-        raise Conflict("nothing was changed, because the client closed its connection during the trial")
+    for _ in range(_TRIALS_MAX):
+        with suppress(TrialEnded):
+            return await node.leader.execute(caller, request)
+        if not call.has_client():
+            raise Conflict("nothing was changed, because the client closed its connection during the trial")
     return await node.leader.execute(caller, request)

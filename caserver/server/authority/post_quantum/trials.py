@@ -88,21 +88,23 @@ class Trials:
     async def around(self, write: Write, change: Callable[[Tried | None], Awaitable[T]]) -> T:
         """Return the result of ``change``, which passes its argument to ``result_for``; TrialEnded after a trial."""
         try:
-            return await change(self._take_result(write.caller.request_id))
+            return await change(self._recent_result(write.caller.request_id))
         except _TrialNeeded as needed:
             question = needed.question
         if self._turn.locked():
             raise Conflict("another trial of ML-DSA chains is in progress; try again in a minute")
         async with self._turn:
             self._ended = await self._run(write, question)
-        raise TrialEnded("nothing was changed, because the leader changed after the trial; repeat the command")
+        raise TrialEnded("nothing was changed, because the result of the trial was lost; repeat the command")
 
-    def _take_result(self, request_id: str) -> Tried | None:
-        """Return the trial that has just ended for this request. It counts only once."""
+    def _recent_result(self, request_id: str) -> Tried | None:
+        """Return the trial that has just ended for this request.
+
+        Each retry gets it, too. A new trial would end with "nothing was changed" while the former attempt makes the change.
+        """
         tried = self._ended
         if tried is None or tried.request_id != request_id:
             return None
-        self._ended = None
         return tried if self._clock.monotonic() < tried.ended_at + _RESULT_LASTS else None
 
     async def result_for(self, state: CAState, after: Algorithms, tried: Tried | None) -> TrialResult | None:
