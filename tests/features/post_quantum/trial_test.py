@@ -387,3 +387,12 @@ async def test_a_client_that_leaves_during_the_trial_cancels_the_change(node):
         assert (bool(fleet.state.trial), fleet.state.active_root.key_type) == (False, "ec")
         read(await configure(fleet, MLDSA, "allow-unchecked"))
         assert (trials(fleet), fleet.state.active_root.key_type) == (2, "mldsa")
+
+
+async def test_a_refusal_of_root_and_leaves_together_names_the_way_back_from_the_root(fleet):
+    await fleet.agent("old-1", "legacy")
+    settings, query = MLDSA | {"LeafKeyType": "mldsa-65"}, "allow-unchecked&allow-refusal=legacy"
+
+    plan = read(await configure(fleet, settings, query, {"legacy": "Refuses"}))
+
+    assert plan["Warnings"][-1].endswith("run `caserver connect ca undo`")

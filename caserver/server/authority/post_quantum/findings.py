@@ -135,14 +135,15 @@ def with_result(plan: Plan, result: TrialResult, consent: Consent) -> Plan:
         return replace(Plan.refused(InvalidConfig("\n".join(found)), plan.modify_index), trial=result)
     is_revived = result.leaves and not any(each.key == "LeafKeyType" for each in plan.changes)
     effects = (*lines(result), *([_REVIVED] if is_revived else []), *plan.effects)
-    return replace(plan, trial=result, effects=effects, warnings=(*plan.warnings, *warnings(result, consent)))
+    added = warnings(result, consent, is_rotation=plan.rotated)
+    return replace(plan, trial=result, effects=effects, warnings=(*plan.warnings, *added))
 
 
-def warnings(result: TrialResult, consent: Consent) -> Iterator[str]:
+def warnings(result: TrialResult, consent: Consent, *, is_rotation: bool = False) -> Iterator[str]:
     """Name the services that the operator lets break, and the names that were not needed."""
     refusing = {each.service for each in result.refusing}
     if refusing:
-        back = "set the former key type" if result.leaves else "run `caserver connect ca undo`"
+        back = "run `caserver connect ca undo`" if is_rotation else "set the former key type"
         yield f"these services have refused the trial: {first_few(sorted(refusing))}; if they fail with the new chains, {back}"
     yield from _needless(result, consent)
 
