@@ -13,6 +13,4 @@ HEADER = "X-Caserver-Omitted-Roots"  # their IDs, with commas between them
 def omission(root_ids: Iterable[str]) -> str:
     """Return the warning about these roots, with its remedy after a semicolon."""
     names = first_few([each[:ROOT_ID_SHOWN] for each in root_ids])
-    return (
-        f"the SPIFFE bundle has no form for a P-224 root, so it leaves out {names}; use a root with PrivateKeyBits=256"
-    )
+    return f"the SPIFFE bundle has no form for a P-224 root, so it omits {names}; use a root with PrivateKeyBits=256"

@@ -40,7 +40,7 @@ File                  Object                  Holder                What the hol
 
 **What leaves as text.** Three secrets do, because they are sent or shown: the tokens of a provider, the bootstrap secret, and
 the key of one HTTPS certificate. Raft gets the MAC keys of its own files as bytes.
-The keys of the expired leaves of a trial leave, too, but they are no secret.
+The keys of the expired leaves of a trial are sent, too, but they are no secret.
 An operator's key arrives as text, in a request, a settings file or a snapshot of Consul.
 
 ``tests/unit/server/keys/wall_test.py`` enforces these rules, and lists each exception with its reason. The wall stops mistakes.

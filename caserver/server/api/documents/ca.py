@@ -424,7 +424,7 @@ class TrialResult(Document, frozen=True):
     """Result of the trial before a change to ML-DSA."""
 
     root: Annotated[str, Meta(description="The parameter set of the root.")]
-    leaves: Annotated[tuple[str, ...], Meta(description="Those of the keys of leaves, if they change.")]
+    leaves: Annotated[tuple[str, ...], Meta(description="The new parameter sets of the keys of leaves.")]
     accepting: tuple[str, ...]
     refusing: tuple[TrialFinding, ...]
     unchecked: tuple[TrialFinding, ...]

@@ -40,7 +40,7 @@ class AlgorithmsInForce(Document, frozen=True):
     root: _KeyType
     classical_roots: Annotated[Count, Meta(description="EC and RSA roots in the trust bundle.")]
     leaves: _KeyType
-    services: Annotated[dict[str, _KeyType], Meta(description="Those whose leaves have another key type.")]
+    services: Annotated[dict[str, _KeyType], Meta(description="Services whose leaves have another key type.")]
     bundle_problem: Annotated[str, Meta(description="Why partners cannot get every root; empty if they can.")]
     servers: tuple[ServerLibrary, ...]
 

@@ -24,7 +24,7 @@ class Algorithms(Struct, frozen=True):
 
     @classmethod
     def of(cls, state: CAState) -> Algorithms:
-        """Return those in force."""
+        """Return the algorithms in force."""
         active, configuration = state.active_root, state.configuration
         default = configuration.stored.effective.leaf_key_type if configuration else ""
         root = name_of(active.key_type, active.key_bits) if active else ""

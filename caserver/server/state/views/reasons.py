@@ -35,7 +35,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),
     Obstacle.OLD_LIBRARY: (
         "its Python cannot use a chain with ML-DSA",
-        "run the program with Identity, or the agent with check, on a Python with OpenSSL 3.5 or later",
+        "use a Python with OpenSSL 3.5 or later for the program that has an Identity, or for the agent that runs `check`",
     ),
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
