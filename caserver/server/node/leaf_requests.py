@@ -20,7 +20,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
 from caserver.pki.csr import is_plain_pem, make_csr
 from caserver.pki.keys import sec1_pem, service_key
-from caserver.pki.post_quantum.parameters import type_and_bits
+from caserver.pki.post_quantum.parameters import MLDSA, type_and_bits
 from caserver.pki.spiffe import ServiceID
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.leaves.batcher import Batcher
@@ -134,14 +134,19 @@ class LeafRequests:
         """Cancel all requests."""
         self._messages.cancel()
 
+    def _sends_small_messages(self) -> bool:
+        """Return whether a message costs little beside its leaves: on the leader, and beside ML-DSA signatures."""
+        root = self._log.state.active_root
+        return self._log.leadership.is_leader or (root is not None and root.key_type == MLDSA)
+
     def _delay(self) -> float:
         """Return how long the next message waits for the end of another one."""
         forwarded = 1 if self._overload.lasts else MESSAGES_MAX  # in large messages, each leaf costs less
-        most = LOCAL_MESSAGES if self._log.leadership.is_leader else forwarded
+        most = LOCAL_MESSAGES if self._sends_small_messages() else forwarded
         return 0.0 if len(self._messages.running) < most else _SLOW
 
     def _take(self, waiting: deque[_Wanted]) -> list[_Wanted]:
-        most = LOCAL_LEAVES if self._log.leadership.is_leader else LEAVES_MAX
+        most = LOCAL_LEAVES if self._sends_small_messages() else LEAVES_MAX
         return [waiting.popleft() for _ in range(min(most, len(waiting)))]
 
     async def _send(self, wanted: Sequence[_Wanted]) -> None:
