@@ -7,7 +7,6 @@ works with peers that have not moved, and the operator may take the change back 
 from __future__ import annotations
 
 import logging
-import ssl
 
 from cryptography import x509
 from msgspec.structs import replace
@@ -27,12 +26,12 @@ def library_problem(leaf: Leaf) -> str:
     """
     if not any(has_mldsa_signature(x509.load_der_x509_certificate(each)) for each in leaf.chain):
         return ""
-    from caserver.pki.post_quantum.library import has_mldsa  # noqa: PLC0415 - most meshes have no ML-DSA
+    from caserver.pki.post_quantum.library import has_mldsa, own_library  # noqa: PLC0415 - most meshes have no ML-DSA
 
     if has_mldsa():
         return ""
     return (
-        f"the chain of {leaf.service} uses ML-DSA, which {' '.join(ssl.OPENSSL_VERSION.split()[:2])} in this Python lacks; "
+        f"the chain of {leaf.service} uses ML-DSA, which {own_library().version} in this Python lacks; "
         "run the program on a Python with OpenSSL 3.5 or later"
     )
 

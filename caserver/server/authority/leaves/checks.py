@@ -18,10 +18,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.common.environment import Clock, Workers
 from caserver.common.lane import Lane
-from caserver.pki.certificates import LeafTemplate
+from caserver.pki.certificates import LeafTemplate, has_mldsa_signature
 from caserver.pki.csr import proven_key
 from caserver.pki.leaf_check import LeafCheck
-from caserver.pki.post_quantum.parameters import OIDS
 
 T = TypeVar("T")
 Leaf = tuple[str, LeafTemplate]  # PEM, and what it must be
@@ -67,7 +66,7 @@ class Checks:
 
     async def keys(self, csrs: Sequence[x509.CertificateSigningRequest]) -> list[bytes | Exception]:
         """Return ``proven_key`` of each CSR, or its exception."""
-        if any(each.signature_algorithm_oid.dotted_string in OIDS for each in csrs):
+        if any(map(has_mldsa_signature, csrs)):
             return await self._lane.map(partial(_attempt, proven_key), csrs)
         return await self._run(csrs, proven_key, lambda part: _Job([each.public_bytes(Encoding.DER) for each in part]))
 

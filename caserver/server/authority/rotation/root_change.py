@@ -24,7 +24,7 @@ from caserver.pki.chain import (
     unexpired,
 )
 from caserver.pki.keys import key_info
-from caserver.pki.post_quantum.parameters import MLDSA, name_of, type_and_bits
+from caserver.pki.post_quantum.parameters import name_of, type_and_bits
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes, within_limits
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
 from caserver.server.operations.ca import RootChange
@@ -77,7 +77,7 @@ def left_behind_warning(
     state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int
 ) -> tuple[str, ...]:
     """Foresee ``unreachable_warning`` for a plan. With ML-DSA, a chain can be full after three rotations."""
-    if not way.signer or not _has_mldsa(state):
+    if not way.signer or not state.has_mldsa_root:
         return ()
     new, at = inspection.lineage(wanted), datetime.fromtimestamp(now, UTC)
     planned_bytes = _link_bytes(state, _root_key_type(wanted, new, inspection.public_key))
@@ -93,16 +93,12 @@ def unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[s
     ids = ", ".join(root.id for root in state.roots if root.pem in unreachable)
     if not ids:
         return ()
-    size = f" with {CROSS_SIGNED_BYTES_MAX} bytes," if _has_mldsa(state) else ""
+    size = f" with {CROSS_SIGNED_BYTES_MAX} bytes," if state.has_mldsa_root else ""
     warning = (
         f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates{size} and none for these roots: {ids}; "
         "proxies that trust only these roots reject new leaves until they have fetched the new root"
     )
     return (warning,)
-
-
-def _has_mldsa(state: CAState) -> bool:
-    return any(root.key_type == MLDSA for root in state.roots)
 
 
 def _removed_at(state: CAState, new: Lineage, way: Bridge, carried: Sequence[str], now: int) -> int | None:

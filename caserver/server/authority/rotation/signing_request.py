@@ -16,7 +16,6 @@ from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.errors import CaserverError, Conflict, InvalidConfig, NotFound, NotInitialized, PermissionDenied
 from caserver.pki.certificates import load_certificate, make_intermediate_csr
 from caserver.pki.keys import public_key_der
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.pki.subjects import read_subject
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
@@ -103,7 +102,7 @@ class SigningRequest:
             raise NotInitialized("the CA is not initialized yet; try again in a moment")
         wanted = self._keys.configuration(state.configuration.stored)
         key_type = wanted.effective.private_key_type, wanted.effective.private_key_bits
-        if key_type[0] == MLDSA:
+        if wanted.effective.wants_mldsa:
             raise InvalidConfig(
                 "a CSR needs an EC or RSA key, because caserver uses ML-DSA only in roots that it generates; first run: "
                 "caserver connect ca update PrivateKeyType=ec PrivateKeyBits=256"
