@@ -20,7 +20,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.errors import CSRRequired, NotInitialized, RateLimited
 from caserver.pki.csr import is_plain_pem, make_csr
 from caserver.pki.keys import sec1_pem, service_key
-from caserver.pki.post_quantum.parameters import MLDSA, type_and_bits
+from caserver.pki.post_quantum.parameters import type_and_bits
 from caserver.pki.spiffe import ServiceID
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.leaves.batcher import Batcher
@@ -136,8 +136,7 @@ class LeafRequests:
 
     def _sends_small_messages(self) -> bool:
         """Return whether a message costs little beside its leaves: on the leader, and beside ML-DSA signatures."""
-        root = self._log.state.active_root
-        return self._log.leadership.is_leader or (root is not None and root.key_type == MLDSA)
+        return self._log.leadership.is_leader or self._log.state.signs_with_mldsa
 
     def _delay(self) -> float:
         """Return how long the next message waits for the end of another one."""

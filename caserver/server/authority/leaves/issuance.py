@@ -37,7 +37,6 @@ from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.key_proof import key_proven_by
-from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.leaves.batcher import Batcher
 from caserver.server.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, Checks
@@ -190,7 +189,7 @@ class Issuance:
         await self._recorder.close()
 
     def _admit(self, caller: str, state: CAState, effective: Effective) -> None:
-        self._limiter.admit(caller, effective, places=MLDSA_PLACES if _is_mldsa(state) else 0)
+        self._limiter.admit(caller, effective, places=MLDSA_PLACES if state.signs_with_mldsa else 0)
 
     def _check_csr(
         self, csr: str, terms: Terms | UnsetType, state: CAState, effective: Effective, authorize: _Authorize
@@ -321,7 +320,7 @@ class Issuance:
             return 0.0
         expected = min(GATHER_UP_TO, max(self._load, self._limiter.in_progress))
         seconds = GATHER_SECONDS
-        if _is_mldsa(self._log.state):  # a batch of all leaves in progress would let the workers wait
+        if self._log.state.signs_with_mldsa:  # a batch of all leaves in progress would let the workers wait
             expected, seconds = min(expected, self._limiter.in_progress) // 2, MLDSA_GATHER_SECONDS
         return seconds if sum(len(each.wanted) for each in self._batches.waiting) < expected else 0.0
 
@@ -512,10 +511,6 @@ class Issuance:
         """Raise NotLeader if a restore removed the record while the leaves were signed."""
         if self._log.state.restored_index > recorded.batch.index:
             raise NotLeader("the leaf was dropped: the cluster was restored, which removed the record of the leaf")
-
-
-def _is_mldsa(state: CAState) -> bool:
-    return (root := state.active_root) is not None and root.key_type == MLDSA
 
 
 def _signable(requests: Sequence[_Request], issuer: Issuer) -> list[_Request]:

@@ -418,6 +418,11 @@ class CAState(Value, frozen=True):
         return any(root.key_type == _MLDSA for root in self.roots)
 
     @property
+    def signs_with_mldsa(self) -> bool:
+        """Whether the active root has an ML-DSA key."""
+        return (root := self.active_root) is not None and root.key_type == _MLDSA
+
+    @property
     def former_root(self) -> CARoot | None:
         """The root that was active before the present one; None if it is not trusted any more."""
         return max((root for root in self.roots if not root.active), key=lambda root: root.epoch, default=None)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from caserver.pki.post_quantum.parameters import CLASSICAL, MLDSA, name_of
+from caserver.pki.post_quantum.parameters import CLASSICAL, name_of
 from caserver.server.state.machine.claims import grants_of, key_types_of
 from caserver.server.state.stored.model import CAState
 
@@ -48,5 +48,4 @@ class Algorithms(Struct, frozen=True):
 
 def leaf_key_type(state: CAState, service: str = "") -> str:
     """Return ``Algorithms.leaf`` in a state. Each leaf asks for it, so it is quick below a classical root."""
-    active = state.active_root
-    return Algorithms.of(state).leaf(service) if active and active.key_type == MLDSA else ""
+    return Algorithms.of(state).leaf(service) if state.signs_with_mldsa else ""
