@@ -15,8 +15,6 @@ from caserver.server.operations.request import Request
 from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log
 
-REMEDY = NEWER_LIBRARY
-
 
 class Libraries:
     """Asks the servers, and answers for this one."""
@@ -38,7 +36,9 @@ class Libraries:
     async def require_mldsa(self) -> None:
         """Raise InvalidConfig unless every server has shown that it can prove an ML-DSA chain."""
         problems = [
-            f"{name} has {library.version}: {REMEDY}" if library else f"{name} does not answer: start it, or remove it"
+            f"{name} has {library.version}: {NEWER_LIBRARY}"
+            if library
+            else f"{name} does not answer: start it, or remove it"
             for name, library in (await self.of_servers()).items()
             if not (library and library.has_mldsa)
         ]

@@ -21,12 +21,12 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, InvalidRequest, NotLeader, TrialEnded
 from caserver.pki.effect_report import TAG_LENGTH
-from caserver.pki.post_quantum.parameters import SETS
+from caserver.pki.post_quantum.parameters import NEWER_LIBRARY, SETS
 from caserver.pki.post_quantum.trial import Trial
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.post_quantum import findings
 from caserver.server.authority.post_quantum.chains import TrialChains
-from caserver.server.authority.post_quantum.libraries import REMEDY, Libraries
+from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.post_quantum.rules import (
     NO_BUNDLE_FORM,
     Question,
@@ -130,7 +130,7 @@ class Trials:
         if not state.has_mldsa_root or (own := self._libraries.own()).has_mldsa:
             return ()
         node = self._log.leadership.node
-        return (f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {REMEDY}",)
+        return (f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {NEWER_LIBRARY}",)
 
     async def _run(self, write: Write, question: Question) -> Tried:
         trial_id = self._entropy.bytes(TAG_LENGTH // 2).hex()

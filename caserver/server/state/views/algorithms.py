@@ -35,11 +35,6 @@ class Algorithms(Struct, frozen=True):
         wanted = self.own.get(service, self.default)
         return wanted if self.root and wanted != CLASSICAL else ""
 
-    @property
-    def leaves(self) -> set[str]:
-        """The parameter sets that the leaves of any service have."""
-        return {*map(self.leaf, ("", *self.own))} - {""}
-
     def new_leaves(self, before: Algorithms) -> set[str]:
         """Return the parameter sets that the leaves of some service get, and did not have ``before``."""
         services = {"", *self.own, *before.own}
