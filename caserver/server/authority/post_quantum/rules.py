@@ -15,9 +15,9 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.settings.configuration import CAConfiguration, mldsa_fault
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
+from caserver.server.state.views.partner_views import NO_BUNDLE_FORM
 
 ROOT_FIRST = "ML-DSA leaves need an ML-DSA root; first run: caserver config set PrivateKeyType=mldsa PrivateKeyBits=65"
-NO_BUNDLE_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
 
 
 class Question(Struct, frozen=True):

@@ -28,7 +28,6 @@ from caserver.server.authority.post_quantum import findings
 from caserver.server.authority.post_quantum.chains import TrialChains
 from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.post_quantum.rules import (
-    NO_BUNDLE_FORM,
     Question,
     question_of,
     require_no_partner,
@@ -42,6 +41,7 @@ from caserver.server.state.stored.commands import SetTrial
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.holders import Census, TakeCensus
+from caserver.server.state.views.partner_views import NO_BUNDLE_FORM
 
 QUIET, LONGEST = 15.0, 45.0  # seconds of waiting: after the last answer, and in all; clients wait for 60
 _LOOK_EVERY, _RESULT_LASTS = 0.5, 10.0  # seconds

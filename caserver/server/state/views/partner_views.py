@@ -25,6 +25,7 @@ READERS = (
     f"other programs fetch our SPIFFE bundle, as at a bundle_endpoint. They confirm nothing, so they get {POLLED_WITHIN} s for "
     f"the new root, and accept leaves under the old one for up to {REFRESH_HINT} s after its withdrawal"
 )
+NO_BUNDLE_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
 _P224 = ("ec", 224)
 _CHECK = "see: caserver connect ca partner list"
 
@@ -36,7 +37,7 @@ def bundle_refusal(state: CAState) -> str:
     if not (names := [each.id[:ROOT_ID_SHOWN] for each in state.roots if each.key_type == MLDSA]):
         return ""
     return (
-        f"the SPIFFE bundle has no form for an ML-DSA root, and this cluster trusts {first_few(names)}; to federate, "
+        f"{NO_BUNDLE_FORM}, and this cluster trusts {first_few(names)}; to federate, "
         "rotate to an EC or RSA root, and withdraw each ML-DSA root"
     )
 
