@@ -27,7 +27,7 @@ from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.grants.claims import omitted_names
 from caserver.server.operations.grants import ChangeGrant, ChangeKeyGrant, GrantRequest, Names, RenewLeaves
 from caserver.server.operations.post_quantum import Consent
-from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
+from caserver.server.state.machine.claims import granted_services
 from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.views.leaf_contents import grant_for
@@ -38,10 +38,8 @@ async def list_services(node: NodeView, call: Call) -> Reply:
     """List the services that have their own DNS names, IP addresses, leaf lifetime or key type."""
     check_ca(node, call)
     state = await fresh_state(node, call)
-    granted, key_types = grants_of(state).services, key_types_of(grants_of(state))
     services = tuple(
-        ServiceGrant.of(name, granted.get(name, NO_GRANT), key_types.get(name, UNSET))
-        for name in sorted({*granted, *key_types})
+        ServiceGrant.of(name, grant, key_type or UNSET) for name, (grant, key_type) in granted_services(state).items()
     )
     return json_reply(node, call, ServiceGrants(services, tuple(omitted_names(state))))
 

@@ -52,3 +52,9 @@ def key_types_of(grants: Grants) -> Map[str, str]:
 def grants_of(state: CAState) -> Grants:
     """Return the grants, also of a state that has never had one."""
     return state.grants or NO_GRANTS
+
+
+def granted_services(state: CAState) -> dict[str, tuple[ServiceGrant, str]]:
+    """Return the grant and the key type of each service that has one of them, sorted by name."""
+    services, key_types = grants_of(state).services, key_types_of(grants_of(state))
+    return {name: (services.get(name, NO_GRANT), key_types.get(name, "")) for name in sorted({*services, *key_types})}

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
-from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
+from caserver.server.state.machine.claims import NO_GRANT, granted_services, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import predates_removal
@@ -18,7 +18,7 @@ from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
-from caserver.server.state.stored.model import CAState, ServiceGrant
+from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import omitted_claims
@@ -99,14 +99,8 @@ def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
     yield from _service_items(state)
 
 
-def _grants(state: CAState) -> dict[str, tuple[ServiceGrant, str]]:
-    """Return the grant and the key type of each service that has one of them."""
-    services, key_types = grants_of(state).services, key_types_of(grants_of(state))
-    return {name: (services.get(name, NO_GRANT), key_types.get(name, "")) for name in {*services, *key_types}}
-
-
 def _service_items(state: CAState) -> Iterator[tuple[tuple[str, str], _Item]]:
-    for name, (grant, key_type) in _grants(state).items():
+    for name, (grant, key_type) in granted_services(state).items():
         parts = [*(each.name for each in grant.claims), short_duration(grant.ttl) if grant.ttl else "", key_type]
         yield ("grant", name), _Item("grant", name, ", ".join(filter(None, parts)), (grant, key_type))
     for each in partners_of(state):
