@@ -1,4 +1,4 @@
-"""What ``doctor`` says about ML-DSA and the key exchange, with a real leader and a real TLS server."""
+"""The ML-DSA and key exchange checks of ``doctor``, with a real leader and a real TLS server."""
 
 import asyncio
 import os
