@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 
 from caserver.common.text.fields import Secret
-from caserver.pki.tls import client_context, server_context, server_hellos
+from caserver.pki.tls import client_context, extensions_of, server_context, server_hellos
 
 _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL; the ssl module has no name for it
 _MAX_ROUNDS = 16  # a TLS 1.3 handshake needs three
@@ -36,11 +36,8 @@ def negotiated_group(chain: str, key: Secret, bundle: tuple[str, ...]) -> int | 
         return None
     hello = hellos[-1]  # an earlier one asks for another key share
     at = _SESSION_ID_AT + 1 + hello[_SESSION_ID_AT] + _BEFORE_EXTENSIONS
-    while at < len(hello):
-        if int.from_bytes(hello[at : at + 2]) == _KEY_SHARE:
-            return int.from_bytes(hello[at + 4 : at + 6])
-        at += 4 + int.from_bytes(hello[at + 2 : at + 4])
-    return None
+    share = extensions_of(hello, at).get(_KEY_SHARE)
+    return int.from_bytes(share[:2]) if share else None
 
 
 def _contexts(chain: str, key: Secret, bundle: tuple[str, ...]) -> tuple[ssl.SSLContext, ssl.SSLContext]:

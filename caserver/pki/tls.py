@@ -220,6 +220,16 @@ def server_hellos(context: ssl.SSLContext) -> list[bytes]:
     return _messages(context, _SERVER_HELLO)
 
 
+def extensions_of(message: bytes, at: int) -> dict[int, bytes]:
+    """Return the extensions of a handshake message by their type. The first one begins at the offset ``at``."""
+    found: dict[int, bytes] = {}
+    while at < len(message):
+        size = int.from_bytes(message[at + 2 : at + 4])
+        found[int.from_bytes(message[at : at + 2])] = message[at + 4 : at + 4 + size]
+        at += 4 + size
+    return found
+
+
 def _messages(context: ssl.SSLContext, wanted: tuple[int, int]) -> list[bytes]:
     found: list[bytes] = []
 

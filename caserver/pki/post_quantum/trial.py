@@ -12,6 +12,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from caserver.pki.tls import extensions_of
+
 PATH = "/v1/connect/ca/trial"
 HEADER = "X-Caserver-Trial"  # beside the roots: the ID of the open trial
 EXPIRED_FROM, EXPIRED_AT = 946684800, 946771200  # the first day of the year 2000; no wrong clock is likely to show it
@@ -73,10 +75,6 @@ def offered_schemes(request: bytes, *, for_certificates: bool) -> frozenset[int]
     """
     if request[_CONTEXT_AT : _CONTEXT_AT + 1] != b"\0":  # TLS 1.2 has its types of certificates there
         return frozenset()
-    extensions, at = dict[int, bytes](), _EXTENSIONS_AT
-    while at < len(request):
-        size = int.from_bytes(request[at + 2 : at + 4])
-        extensions[int.from_bytes(request[at : at + 2])] = request[at + 4 : at + 4 + size]
-        at += 4 + size
+    extensions = extensions_of(request, _EXTENSIONS_AT)
     listed = (for_certificates and extensions.get(_FOR_CERTIFICATES)) or extensions.get(_SIGNATURE_ALGORITHMS, b"")
     return frozenset(int.from_bytes(listed[at : at + 2]) for at in range(2, len(listed), 2))
