@@ -65,6 +65,7 @@ ROOMS = {
         "settings",
         "join_string",
         "pod_times",
+        "programs",
         "file_marks",
         "files",
         "memory_file",

@@ -29,7 +29,7 @@ class Kind(Enum):
     READ = auto()  # path of a file or directory to read
     WRITE = auto()  # path of a file or directory to write
     SOCKET = auto()  # path of a socket to listen at
-    COMMAND = auto()  # a program with its arguments; ``host.workload.programs`` splits it
+    COMMAND = auto()  # a program with its arguments; ``common.programs`` splits it
     SERVICE = auto()  # a name or a SPIFFE ID; only the servers know whether the ID is theirs
     IDENTITY = auto()  # SERVICE or SERVICE:DATACENTER,DATACENTER
     TRUST_DOMAIN = auto()

@@ -24,7 +24,7 @@ import structlog
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, SystemClock
-from caserver.host.workload.programs import start_problem
+from caserver.common.programs import start_problem
 
 Command = tuple[str, ...]
 

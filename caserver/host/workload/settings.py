@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from caserver.client.client import ClientSettings
 from caserver.common.net.unix_socket import PATH_MAX, UnixSocket
+from caserver.common.programs import read_command
 from caserver.common.settings import sources
 from caserver.common.settings.log_settings import read_log_level
 from caserver.common.settings.ownership import read_group, read_mode, read_user
@@ -32,7 +33,6 @@ from caserver.host.workload.access_settings import (
     read_trust_domain,
 )
 from caserver.host.workload.known_keys import AGENT_SETTINGS, SERVICE_SETTINGS
-from caserver.host.workload.programs import read_command
 from caserver.pki.spiffe import check_service_name, named_service
 
 _HOST = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]+", re.ASCII)

@@ -3,9 +3,9 @@ from __future__ import annotations
 import pytest
 
 from caserver.client.client import ClientSettings
+from caserver.common.programs import read_command
 from caserver.common.text.values import Misread
 from caserver.host.workload.commands import execute
-from caserver.host.workload.programs import read_command
 from caserver.host.workload.settings import read_settings
 
 

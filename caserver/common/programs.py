@@ -35,6 +35,19 @@ def read_command(given: str | Sequence[str], warn: Warn, doubt: Warn = _refuse) 
 
     ``doubt`` learns of lines that look like several commands. Release 0.3.0 ran them as one, which may be what is meant.
     """
+    words = split_command(given, warn, doubt)
+    if words and (problem := missing_problem(words[0])):
+        raise Misread(problem)
+    return words
+
+
+def missing_problem(program: str) -> str:
+    """Return why this user finds no such program, with the remedy; empty if there is one."""
+    return _not_executable(program) if shutil.which(program) is None else ""
+
+
+def split_command(given: str | Sequence[str], warn: Warn, doubt: Warn = _refuse) -> tuple[str, ...]:
+    """Like ``read_command``, but the program need not be on this machine."""
     words = _split(given, warn, doubt) if isinstance(given, str) else _listed(given, warn)
     if not words:
         return ()
@@ -43,8 +56,6 @@ def read_command(given: str | Sequence[str], warn: Warn, doubt: Warn = _refuse) 
     program = values.path(words[0], warn)
     if "\0" in "".join(words):
         raise Misread("the command has a NUL character; remove it")
-    if shutil.which(program) is None:
-        raise Misread(_not_executable(program))
     return program, *words[1:]
 
 
