@@ -16,8 +16,10 @@ from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.garbage import loading
 from caserver.cli.output import complain, format_flag, listed_faults, say, show
 from caserver.cli.results import conclude
+from caserver.cli.seal_flags import SEAL_FLAGS, sealing_of
+from caserver.cli.secret_files import to_stored
 from caserver.common.environment import SystemClock, SystemEntropy
-from caserver.common.text.fields import Fault, fault_text, fold
+from caserver.common.text.fields import Fault, Secret, fault_text, fold
 from caserver.errors import InvalidConfig
 
 if TYPE_CHECKING:
@@ -279,10 +281,11 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     return read_settings(paths, client=client_settings(parsed, environ)).warnings
 
 
-def _keygen(_: Parsed, __: Mapping[str, str]) -> None:
+def _keygen(parsed: Parsed, _: Mapping[str, str]) -> None:
     from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415 - loads the certificate library
 
-    say(generate_secret(SystemEntropy()))
+    (line,) = to_stored([Secret(generate_secret(SystemEntropy()))], sealing_of(parsed), "No secret was made")
+    say(line.reveal())
 
 
 def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -323,7 +326,8 @@ COMMANDS = (
     ),
     Command(
         words="keygen",
-        usage="",
+        usage="[options]",
+        flags=options(*SEAL_FLAGS),
         description="Generate a cluster secret. Every server of the cluster needs this secret, and nobody else may have it.",
         run=_keygen,
     ),

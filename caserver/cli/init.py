@@ -17,8 +17,11 @@ from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
 from caserver.cli.init_report import CA, ENV, TOKEN, conclude_files, report_servers
+from caserver.cli.init_texts import AGENT, CONNECT, FOLLOW, JOIN
 from caserver.cli.output import complain, listed_faults, warn_of_even_servers
 from caserver.cli.results import HERE, SETUP_FORMAT, narrate, next_command
+from caserver.cli.seal_flags import SEAL_FLAGS, sealing_of, settings_text
+from caserver.cli.secret_files import SecretFile, key_ids, text_of, to_plain, to_stored
 from caserver.cli.streams import OutputFailed
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
     from caserver.server.config.agent_config import AgentConfig
     from caserver.server.config.servers import Peer
     from caserver.server.keys.keyring import Keyring
+    from caserver.server.keys.sealed_secret.sealing import Sealing
     from caserver.server.node.snapshot_checks import Verified
 
 _SETTINGS = (
@@ -94,59 +98,10 @@ _SECRET_FILE = Flag(
     key="cluster_secret_file",
     kind=Kind.READ,
 )
+_UNWRITTEN = "Nothing was written"
 _RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path", kind=Kind.READ)
-_AGENT = """\
-# Server {name}. `caserver help configuration` explains all settings.
-node_name           = "{name}"
-datacenter          = "{config.datacenter}"
-data_dir            = "${{dir}}/data"
-cluster_secret_file = "${{dir}}/cluster_secret"
-
-# The first servers of a new cluster. Later they are only first contacts: the cluster keeps the list of its servers.
-{peers}
-
-# Other servers connect to bind_addr, and clients to HTTPS. "0.0.0.0" is all of IPv4. "::" is all of IPv6; for
-# bind_addr, it includes IPv4.
-bind_addr = "{listen[0]}"
-addresses {{ https = "{https}", http = "{local}" }}
-ports     {{ https = {config.ports.https}, http = {http} }}
-
-# The server issues and renews its HTTPS certificate. Add the names of a load balancer.
-tls {{ auto = true, names = {names} }}
-
-# Requests need a token. The first one is in management.token; servers get only its hash.
-acl {{
-  enabled        = true
-  default_policy = "deny"{tokens}
-}}
-
-{connect}
-audit   {{ file = "${{dir}}/audit.log" }}
-
-# Hourly backups. Copy them to another machine, and keep the cluster secret in a third place.
-snapshot {{ dir = "${{dir}}/backups" }}
-"""
 # Leaves per second. With the default of 50, a revocation of 10,000 hosts takes four minutes; with more, it overloads small servers.
 _SIGNING_LIMIT = 300
-_CONNECT = """\
-# ca_config counts only at the first start. Later, use `caserver connect ca update`.
-connect {{
-  enabled = true
-  ca_config {{
-{settings}
-  }}
-}}
-"""
-_FOLLOW = """
-# The paths follow a move of this folder. That needs bash or zsh; for another shell, correct them above.
-caserver_env=${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}
-if [ -n "$caserver_env" ] && caserver_env=$(dirname -- "$(realpath -- "$caserver_env")"); then
-  if [ -f "$caserver_env/{ca}" ]; then export CONSUL_CACERT="$caserver_env/{ca}"; fi
-  if [ -f "$caserver_env/{token}" ]; then export CONSUL_HTTP_TOKEN_FILE="$caserver_env/{token}"; fi
-fi
-unset caserver_env
-"""
-_JOIN = "\n\n# With an empty data_dir, join the running cluster instead of beginning one.\njoin_existing = true"
 
 
 def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
@@ -198,8 +153,10 @@ def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, object]:
     return settings
 
 
-def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
+def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | None) -> AgentConfig:
     """Return the settings that all servers share; CommandFailed with every fault. ``defaults`` name the secret."""
+    from msgspec.structs import replace  # noqa: PLC0415
+
     from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
 
     faults: list[str] = []
@@ -223,10 +180,13 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object]) -> AgentConfig:
         text = re.sub(r"(?m)^peer\.", "", "\n".join(map(printable, faults))).replace(
             ", or -1 to turn the listener off", ""
         )
+        text = re.sub(
+            r"(?m)^.*the secret is sealed.*$", "-secret-file: it is sealed; give -seal-with and -open-with", text
+        )
         for each in (*_SETTINGS, _SECRET_FILE):
             text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
         raise CommandFailed(listed_faults("Nothing was written:", InvalidConfig(text)))
-    return config
+    return replace(config, sealing=sealing)
 
 
 def _blocks(config: AgentConfig, others: Sequence[Peer] = ()) -> str:
@@ -251,26 +211,28 @@ def _listen(address: str, names: Sequence[str]) -> tuple[str, ...]:
 
 def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = ()) -> dict[str, str]:
     """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
-    peers = _blocks(config, others) + (_JOIN if others else "")
+    peers = _blocks(config, others) + (JOIN if others else "")
     names, files = config.tls.names if config.tls else (), {}
     tokens = token and f'\n  tokens {{ initial_management_sha256 = "{token_sha256(Secret(token)).hex()}" }}'
     ca_config = {} if others else config.connect.ca_config  # a running cluster has its own, maybe with secrets
     settings = "\n".join(f"    {key:16} = {json.dumps(value)}" for key, value in ca_config.items())
+    secrets = text_of(to_stored(config.cluster_secrets, config.sealing, _UNWRITTEN))
     for name, peer in config.peers.items():
         listen = _listen(peer.address, names)
-        files[f"{name}/agent.hcl"] = _AGENT.format(
+        files[f"{name}/agent.hcl"] = AGENT.format(
             name=name,
             config=config,
+            sealing=settings_text(config.sealing),
             peers=peers,
             listen=listen,
             https=" ".join(listen),
             local=peer.address if is_loopback(peer.address) else "127.0.0.1",
             names=json.dumps(names),
             tokens=tokens,
-            connect=_CONNECT.format(settings=settings) if settings else "connect { enabled = true }",
+            connect=CONNECT.format(settings=settings) if settings else "connect { enabled = true }",
             http=config.ports.http or -1,
         )
-        files[f"{name}/cluster_secret"] = "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
+        files[f"{name}/cluster_secret"] = secrets
     return files
 
 
@@ -290,7 +252,7 @@ def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
     lines += [f"export CASERVER_HTTP_SERVERS={shlex.quote(','.join(urls))}"]
     lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
-    lines += [_FOLLOW.format(ca=CA, token=TOKEN)]
+    lines += [FOLLOW.format(ca=CA, token=TOKEN)]
     return files | {CA: "".join(HttpsCA(_keyring(config)).pems), TOKEN: f"{token}\n", ENV: "\n".join(lines)}
 
 
@@ -324,8 +286,9 @@ def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str
         raise CommandFailed(
             f"-out: {out} has no folder of a server; give the directory of the first init, or, {remedy}"
         )
-    source, config = [*configs.items()][-1]
-    if differing := [name for name, each in configs.items() if each.cluster_secrets != config.cluster_secrets]:
+    source, config = max(reversed(configs.items()), key=lambda each: each[1].sealing is not None)  # sealed, if any is
+    keys = {name: key_ids(each.cluster_secrets, name) for name, each in configs.items()}
+    if differing := [name for name in configs if keys[name] != keys[source]]:
         fault = f"{differing[0]} and {source} have different cluster secrets"
         raise CommandFailed(f"{fault}; delete the folders of removed servers and correct the others, or, {remedy}")
     is_closed = config.acl.enabled and not config.acl.default_allow and not (config.tls and config.tls.verify_incoming)
@@ -356,7 +319,7 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
         # With only its own block, an empty first server would create a second CA.
         text = read_text(Path(source)).replace("join_existing", "# join_existing")
         with replacing(Path(source).resolve()) as file:
-            file.write(f"{text}\n# Added servers.\n{_blocks(config)}{_JOIN}\n".encode())
+            file.write(f"{text}\n# Added servers.\n{_blocks(config)}{JOIN}\n".encode())
         written.append(Path(source).resolve())
         narrate(
             parsed,
@@ -371,21 +334,28 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     report_servers(parsed, config, written, [add_peer_command(name, address) for name, address in added.items()])
 
 
-def _lost(parsed: Parsed) -> dict[str, object]:
-    """Return the settings that a restored cluster takes from the lost one."""
+def _lost(parsed: Parsed, sealing: Sealing | None) -> tuple[dict[str, object], Sealing | None]:
+    """Return the settings that a restored cluster takes from the lost one, and its commands unless others are given."""
     if not parsed.texts("config-file"):
-        return {_SECRET_FILE.key: parsed.text(_SECRET_FILE.name)}
+        path = parsed.text(_SECRET_FILE.name)
+        if sealing is None:
+            return {_SECRET_FILE.key: path}, None
+        try:
+            return {"cluster_secret": SecretFile(Path(path), sealing).read()}, sealing
+        except OSError as exc:
+            raise CommandFailed(f"-{_SECRET_FILE.name}: {exc}") from exc
     # Only the files count: a variable may name the secret of this machine instead.
     lost = load(Parsed(), {}, parsed.texts("config-file"), initialized=True)
     if not lost.cluster_secrets:
         raise CommandFailed("the configuration names no cluster secret; give -secret-file instead")
     ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}
-    return {
+    settings: dict[str, object] = {
         **{key: port for key, port in ports.items() if port},
         "datacenter": lost.datacenter,
         "tls.names": list(lost.tls.names) if lost.tls else [],
-        "cluster_secret": [each.reveal() for each in lost.cluster_secrets],
+        "cluster_secret": [each.reveal() for each in to_plain(lost.cluster_secrets, lost.sealing, _UNWRITTEN)],
     }
+    return settings, sealing or lost.sealing
 
 
 def _verified(data: bytes, config: AgentConfig) -> Verified:
@@ -458,7 +428,8 @@ def _require_usage(parsed: Parsed) -> None:
     sources = bool(parsed.texts("config-file")) + (_SECRET_FILE.name in parsed.given)
     if not parsed.text("out") or not parsed.arguments:
         raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
-    if adds and (given := [each.name for each in (*_SETTINGS, _RESTORE, _SECRET_FILE) if each.name in parsed.given]):
+    of_cluster = (*_SETTINGS, *SEAL_FLAGS, _RESTORE, _SECRET_FILE)
+    if adds and (given := [each.name for each in of_cluster if each.name in parsed.given]):
         raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
     if (adds or restores) and (given := [each.name for each in _NEW_CA if each.name in parsed.given]):
         source = "-add keeps the CA of the cluster" if adds else "-restore takes the CA from the backup"
@@ -520,7 +491,9 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
         return
     _require_usage(parsed)
     entropy, out, restores = SystemEntropy(), Path(parsed.text("out")), "restore" in parsed.given
-    config = _checked(parsed, _lost(parsed) if restores else {"cluster_secret": generate_secret(entropy)})
+    sealing = sealing_of(parsed)
+    defaults, sealing = _lost(parsed, sealing) if restores else ({"cluster_secret": generate_secret(entropy)}, sealing)
+    config = _checked(parsed, defaults, sealing)
     copies, beginning, facts = _backup(parsed, config) if restores else ({}, "", {})
     try:
         if parsed.switch("add"):
@@ -534,7 +507,12 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except OSError as exc:
         raise _unwritable(out, exc) from exc
     warn_of_even_servers(len(config.peers))
-    narrate(parsed, f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.\n{beginning}")
+    if sealing:
+        beginning += (
+            "Without its key service, the secret is lost, and so is every backup: see `caserver help sealed-secret`.\n"
+        )
+    secret = "sealed cluster secret" if sealing else "cluster secret"
+    narrate(parsed, f"Wrote {out}. It holds the {secret} and the management token: keep it safe.\n{beginning}")
     joining = [] if restores else ["caserver acl join-token create -service=web -out=web.join"]
     report_servers(parsed, config, written, ["caserver connect ca doctor", *joining], **facts)
 
@@ -549,6 +527,8 @@ COMMANDS = (
         "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
         "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver server "
         f"-config-file=DIR/NAME/agent.hcl`. DIR/{ENV} points your commands to the servers, {CA} and {TOKEN}.\n\n"
+        "With -seal-with and -open-with, the folders get only the sealed secret. The commands run here, and later on each "
+        "server. -add and -restore take them from the folders.\n\n"
         "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
         "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
         "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
@@ -570,6 +550,7 @@ COMMANDS = (
                 ),
                 *_NEW_CA,
                 *_SETTINGS,
+                *SEAL_FLAGS,
                 Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),
                 SETUP_FORMAT,
             ),

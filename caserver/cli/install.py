@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import sys
@@ -37,9 +36,12 @@ from caserver.cli.places import (
     WORKLOAD,
 )
 from caserver.cli.results import ADMIN_SHELL, HERE, SETUP_FORMAT, next_command
+from caserver.cli.seal_unit import plan_seal
+from caserver.cli.secret_files import key_ids, text_of
 from caserver.cli.workload import EXEC_FLAGS
 from caserver.client import ClientError, ClientSettings
 from caserver.commands import with_short_names
+from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import read_certificates, read_text
 from caserver.errors import Corrupt
@@ -154,16 +156,12 @@ def _settings_files(machine: Machine) -> set[str]:
     return {each.name for each in machine.at(CONFIGS).glob("*") if each.suffix in (".hcl", ".json")}
 
 
-def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, secret: str) -> None:
-    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
-    from caserver.server.keys.raft_keys import StorageKeys  # noqa: PLC0415
-    from caserver.server.raft.storage.data_dir import Marker  # noqa: PLC0415
-
+def _refuse_another_server(machine: Machine, config: AgentConfig, text: str) -> None:
     local = {str(each.address) for each in local_interfaces() if not each.address.is_loopback}
     here = [name for name, peer in config.peers.items() if peer.address in local]
     if here and config.node_name not in here:
         raise CommandFailed(f"this machine has the address of {here[0]}, not of {config.node_name}; give that folder")
-    if machine.read(SECRET) not in (None, secret):
+    if (present := machine.read(SECRET)) is not None and not _has_secrets(present, config):
         remedy = "use the folder of that cluster; if its secret was changed, copy that file into the folder"
         raise CommandFailed(f"{SECRET} holds another secret, which the data and backups here need; {remedy}")
     found = machine.read(AGENT)
@@ -174,14 +172,47 @@ def _refuse_another_server(machine: Machine, config: AgentConfig, text: str, sec
         remedy = "move them away, and put the settings that you need into agent.hcl of the folder"
         raise CommandFailed(f"/etc/caserver/conf.d has files of another configuration: {', '.join(others)}; {remedy}")
     if marker := machine.read(f"{DATA}/{MARKER_FILE}"):
-        keys = StorageKeys(Keyring([decode_secret(each) for each in secret.split()])).for_file(MARKER_FILE)
         remedy = "use the folder of that server, or stop caserver and move the data away"
         try:
-            node = Marker.decode(marker.encode(), keys).node
+            node = _node_in(marker, config)
         except (ValueError, Corrupt) as exc:
             raise CommandFailed(f"{DATA} has data that the secret of this folder does not fit; {remedy}") from exc
         if node != config.node_name:
             raise CommandFailed(f"{DATA} has the data of server {node}, not of {config.node_name}; {remedy}")
+
+
+def _has_secrets(text: str, config: AgentConfig) -> bool:
+    """Return whether a file has the secrets of these settings, in any form."""
+    with suppress(CommandFailed):
+        return key_ids(map(Secret, text.split()), SECRET) == key_ids(config.cluster_secrets, SECRET)
+    return False
+
+
+def _node_in(marker: str, config: AgentConfig) -> str:
+    """Return whose data is on the machine; ValueError or Corrupt if the secrets do not fit it.
+
+    Root runs no command from a folder, so with a sealed secret this compares only key IDs. The server checks the MAC.
+    """
+    from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415 - loads the certificate library
+    from caserver.server.keys.file_keys import unverified  # noqa: PLC0415
+    from caserver.server.keys.raft_keys import StorageKeys  # noqa: PLC0415
+    from caserver.server.raft.storage.data_dir import Marker  # noqa: PLC0415
+
+    if config.sealing is None and (keyring := known_keyring(config)):
+        return Marker.decode(marker.encode(), StorageKeys(keyring).for_file(MARKER_FILE)).node
+    key, document = unverified(marker.encode())
+    if key not in key_ids(config.cluster_secrets, SECRET):
+        raise ValueError(key)
+    return str(document.get("node"))
+
+
+def _as_installed(machine: Machine, config: AgentConfig) -> AgentConfig:
+    """Return settings whose commands run as the user of the unit, whoever owns the folder."""
+    from msgspec.structs import replace  # noqa: PLC0415 - few commands need it
+
+    if config.sealing is None:
+        return config
+    return replace(config, sealing=replace(config.sealing, sources=(machine.at(AGENT),), data_dir=machine.at(DATA)))
 
 
 def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
@@ -207,6 +238,7 @@ def _plan_unit(machine: Machine, settings: Installed) -> None:
         machine.directory(each, 0o700, "caserver:caserver")
     machine.shipped("caserver.logrotate", LOGROTATE)
     plan_hsm(machine, settings)
+    plan_seal(machine, settings)
 
 
 def _install_again(machine: Machine, *, start: bool) -> None:
@@ -247,22 +279,23 @@ def install_server(
     if not (folder / "agent.hcl").exists():
         raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
     config = load(Parsed(), {}, [str(folder / "agent.hcl")])
-    text, secret = _installed_text(folder, config), "".join(f"{each.reveal()}\n" for each in config.cluster_secrets)
+    text = _installed_text(folder, config)
     machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
-    _refuse_another_server(machine, config, text, secret)
+    _refuse_another_server(machine, config, text)
     backup, settings = _backup_in(folder), Installed.read(machine, planned=[] if machine.read(AGENT) else [text])
     if start and not (config.join_existing or backup):
         _refuse_second_ca(machine, settings)
     _plan_unit(machine, settings)
     if backup:  # before the settings, with which an empty server would create a CA
         _plan_backup(machine, backup)
-    machine.file(SECRET, secret, 0o600, shown="(secret)")
+    if machine.read(SECRET) is None:  # a plain folder must not undo `secret seal`
+        machine.write(SECRET, text_of(config.cluster_secrets).encode(), 0o600, "", shown="(secret)")
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
     machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
     machine.apply(restart=False, start=start)
     is_ready = None
     if start and not machine.dry_run:
-        is_ready = wait(config)
+        is_ready = wait(_as_installed(machine, config))
         if config.join_existing:
             command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
             machine.tell(f"If this server is new to the cluster, run with admin.env: {command}")
@@ -278,7 +311,9 @@ def install_server(
 
 
 def _quoted(text: str) -> str:
-    return re.sub(r"([$%])\{", r"\1\1{", json.dumps(text, ensure_ascii=False))
+    from caserver.common.settings.document import hcl_string  # noqa: PLC0415 - few commands need it
+
+    return hcl_string(text)
 
 
 def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_file: str) -> tuple[str, Settings]:

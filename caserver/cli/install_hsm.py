@@ -17,7 +17,7 @@ from caserver.common.files import read_regular
 _DROP_IN = f"{UNITS}/caserver.service.d/hsm.conf"  # systemd reads override.conf of `systemctl edit` later, so that wins
 _SOFTHSM_SETTINGS = ("/etc/softhsm/softhsm2.conf", "/etc/softhsm2.conf")  # Debian, Red Hat
 _LABEL_BYTES = 32  # a token pads its label with spaces
-_DEVICES = """\
+DEVICES = """\
 PrivateDevices=no
 # Before systemd 252, ProtectClock=yes closes all devices but the clock. The service has no capability to set it anyway.
 ProtectClock=no
@@ -47,7 +47,7 @@ def plan_hsm(machine: Machine, settings: Installed) -> None:
         groups = sorted(map(str, {each.stat().st_gid for each in places} - {machine.root.stat().st_gid}))
     lines = [f"SupplementaryGroups={each}\n" for each in groups]
     lines += [f"ReadWritePaths={unit_word(f'-{each}')}\n" for each in needs.writes]
-    machine.stamped(_DROP_IN, "".join(["[Service]\n", *lines, _DEVICES if needs.has_device else ""]))
+    machine.stamped(_DROP_IN, "".join(["[Service]\n", *lines, DEVICES if needs.has_device else ""]))
     if not needs.has_device:
         _plan_token(machine, needs.writes[0], settings.text("connect.pkcs11.token"))
 

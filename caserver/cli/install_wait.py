@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from caserver.cli.flags import CommandFailed
 from caserver.cli.output import complain, say
+from caserver.cli.secret_files import to_plain
 from caserver.cli.waiting import STARTING, pause
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.environment import SystemClock
@@ -30,7 +32,14 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
 
     if config.join_existing or not (config.auto_tls and config.https_servers()):
         return None
-    pems = HttpsCA(Keyring([decode_secret(each.reveal()) for each in config.cluster_secrets])).pems
+    try:
+        secrets = to_plain(
+            config.cluster_secrets, config.sealing, "the server runs, but `caserver secret change` would fail"
+        )
+    except CommandFailed as exc:
+        complain(f"Warning: {exc}")
+        return None
+    pems = HttpsCA(Keyring([decode_secret(each.reveal()) for each in secrets])).pems
     settings = [
         ClientSettings(each, https=True, ca_pems=pems, read_timeout=_TIMEOUT) for each in config.https_servers()
     ]

@@ -78,6 +78,7 @@ class Machine:
     verb: str = "install"  # the command that messages name
     parsed: Parsed = field(default_factory=Parsed)  # for the format of the output
     outcome: Outcome = field(default_factory=Outcome)
+    first_start: tuple[str, Callable[[], object]] | None = None  # a step that watches a start which may never end
 
     def tell(self, text: str) -> None:
         """Print a message about a step."""
@@ -289,6 +290,10 @@ class Machine:
     def _plan_start(self, *, enabled: bool, active: bool, restart: bool) -> None:
         if not enabled:
             self.command("systemctl", "enable", self.unit)
+        if not active and self.first_start:
+            self.command("systemctl", "stop", self.unit)  # an earlier start may still wait, with former files
+            self.command("systemctl", "start", "--no-block", self.unit)
+            self.steps.append(self.first_start)
         if not active:
             self.command("systemctl", "start", self.unit)
         elif restart:

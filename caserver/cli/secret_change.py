@@ -6,10 +6,10 @@ has the old secret, so it only says when to go on. Every round can be repeated, 
 
 from __future__ import annotations
 
-import os
 import shlex
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,20 +21,20 @@ from caserver.cli.machine import execute
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
+from caserver.cli.seal_unit import opening_fault, require_started
+from caserver.cli.secret_files import FORMER, NEXT, Folder, SecretFile, key_ids, to_stored
 from caserver.cli.streams import flush
 from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.common.environment import SystemEntropy
-from caserver.common.files import replacing
-from caserver.common.text.fields import go_duration
+from caserver.common.text.fields import Secret, go_duration
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 
 if TYPE_CHECKING:
     from caserver.server.keys.keyring import Keyring
 
-NEXT, FORMER = "next.secret", "former.secrets"  # in the folder of `init`
 _POLL = 0.2  # seconds
 _SLOW_POLL = 2.0  # seconds, while the answer lists many hosts
 _STDERR = 2  # descriptor
@@ -46,7 +46,7 @@ _AGAIN = "Then run this command again: it continues with the same secret."
 
 
 def after_round(lines: Sequence[str], secret: str, number: int) -> list[str]:
-    """Return the lines of a file of secrets after a round of the change to ``secret``."""
+    """Return the secrets of a file, or their IDs, after a round of the change to ``secret``."""
     others = [each for each in lines if each != secret]
     return [[*lines] if secret in lines else [*lines, secret], [secret, *others], [secret]][number - 1]
 
@@ -58,17 +58,6 @@ def _keyring(lines: Sequence[str], source: object) -> Keyring:
         return Keyring([decode_secret(each) for each in lines])
     except ValueError as exc:
         raise CommandFailed(f"{source}: {exc}") from exc
-
-
-def _write(path: Path, lines: Sequence[str]) -> None:
-    """Replace a file of secrets; it keeps its owner and mode."""
-    path = path.resolve()
-    former = path.stat() if path.exists() else None
-    with replacing(path, mode=former.st_mode & 0o777 if former else 0o600) as file:
-        if former:
-            os.fchown(file.fileno(), former.st_uid, former.st_gid)
-            os.fchmod(file.fileno(), former.st_mode & 0o777)
-        file.write("".join(f"{each}\n" for each in lines).encode())
 
 
 def _seconds(parsed: Parsed, default: float) -> float:
@@ -90,35 +79,42 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
     number, timeout = int(parsed.text("round")), _seconds(parsed, _RELOAD_SECONDS)
     path = Path(environ.get("CASERVER_CLUSTER_SECRET_FILE") or places.SECRET)
     try:
-        secret, lines = read_text(None).strip(), read_text(path).split()
-        _keyring([secret], "standard input")
-        _check_round(parsed, lines, secret, path)
+        secret, file = read_text(None).strip(), SecretFile(path)
+        lines = file.lines()
+        new, held = _keyring([secret], "standard input").key_ids[0], key_ids(lines, path)
+        _check_round(parsed, held, new, path)
         sources = [] if parsed.texts("config-file") else [places.CONFIGS]
         config = load(parsed, {**environ, "CASERVER_CLUSTER_SECRET_FILE": str(path)}, sources, initialized=True)
-        wanted, data_dir = after_round(lines, secret, number), config.data_dir or Path(places.DATA)
-        key_ids = _keyring(wanted, path).key_ids
-        _write(path, wanted)
+        wanted, data_dir = tuple(after_round(held, new, number)), config.data_dir or Path(places.DATA)
+        sealing = config.sealing
+        if sealing is not None:
+            require_started(execute)
+            timeout = _seconds(parsed, _RELOAD_SECONDS + len(wanted) * sealing.timeout)
+        by_id = {new: Secret(secret), **dict(zip(held, lines, strict=True))}
+        stored = to_stored([by_id[each] for each in wanted], sealing, f"{path} is unchanged")
+        file.replace(stored)
+        refusal = partial(opening_fault, execute, stored, sealing) if sealing else str
         # A server that has only ever had one secret writes no history.
-        if fault := _reload(lambda: (read_history(data_dir).held or key_ids[:1]) == key_ids, timeout):
-            _write(path, lines)  # otherwise the next start would use what the reload has refused
+        if fault := _reload(lambda: (read_history(data_dir).held or wanted[:1]) == wanted, timeout, refusal):
+            file.replace(lines)  # otherwise the next start would use what the reload has refused
             _reload(lambda: True, timeout)
             raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}")
     except OSError as exc:
         raise CommandFailed(f"Cannot set the secret: {exc}") from exc
-    narrate(parsed, f"{config.node_name} has the keys {', '.join(key_ids)}")
-    conclude(parsed, {"Node": config.node_name, "Keys": key_ids})
+    narrate(parsed, f"{config.node_name} has the keys {', '.join(wanted)}")
+    conclude(parsed, {"Node": config.node_name, "Keys": wanted})
 
 
-def _check_round(parsed: Parsed, lines: Sequence[str], secret: str, path: Path) -> None:
+def _check_round(parsed: Parsed, held: Sequence[str], new: str, path: Path) -> None:
     key, number = parsed.text("beside"), int(parsed.text("round"))
-    if key and secret not in lines and key not in _keyring(lines, path).key_ids:
+    if key and new not in held and key not in held:
         raise CommandFailed(f"{path} lacks key {printable(key)}, so this machine belongs to another cluster")
-    if (number > 1 and secret not in lines) or (number == len(_ROUNDS) and secret != lines[0]):
+    if (number > 1 and new not in held) or (number == len(_ROUNDS) and new != held[0]):
         raise CommandFailed(f"{path} has not had round {number - 1} with this secret; begin with that on every server")
 
 
-def _reload(is_done: Callable[[], bool], timeout: float) -> str:
-    """Reload the server until that has its effect; return why there is none."""
+def _reload(is_done: Callable[[], bool], timeout: float, refusal: Callable[[], str | None] = str) -> str:
+    """Reload the server until that has its effect, or until its ``refusal``; return why there is no effect."""
     deadline, again_at = monotonic() + timeout, 0.0
     while True:
         if monotonic() >= again_at:
@@ -131,6 +127,8 @@ def _reload(is_done: Callable[[], bool], timeout: float) -> str:
             again_at = monotonic() + _RELOAD_AGAIN
         if is_done():
             return ""
+        if refused := refusal():
+            return refused
         if monotonic() > deadline:
             return (
                 "`journalctl -u caserver` has the reason. After an upgrade, first run "
@@ -148,8 +146,8 @@ class _Change:
     def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
         self._parsed, self._environ = parsed, environ
         self._folder, self._timeout = Path(parsed.text("dir")), _seconds(parsed, 120.0)
-        self._files = sorted(self._folder.glob("*/cluster_secret"))
         self._api = following(parsed, environ)
+        self._files = Folder.at(self._folder)
         self._secret = self._key = self._beside = ""
         self._held: set[str] = set()  # keys of the servers at the start of this run
 
@@ -195,10 +193,6 @@ class _Change:
         """Check the arguments against the cluster, and make the secret unless an earlier run has."""
         from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415 - loads the certificate library
 
-        if not self._files:
-            raise CommandFailed(
-                f"-dir: {self._folder} has no folder of a server; give the directory of `caserver init`"
-            )
         nodes = self._status()["Nodes"]
         if len(nodes) != len(self._parsed.arguments):
             names = printable(", ".join(each["Node"] for each in nodes))
@@ -207,31 +201,31 @@ class _Change:
                 "first: caserver operator raft remove-peer -id=NAME"
             )
         self._held = {key for node in nodes for key in node["Keys"]}
-        known = {key for file in self._files for key in _keyring(read_text(file).split(), file).key_ids}
+        known = {key for file in self._files.servers for key in _keyring(file.read(), file.path).key_ids}
         self._beside = next((key for node in nodes for key in node["Keys"] if key in known), "")
         if not self._beside:
             raise CommandFailed(
                 f"-dir: {self._folder} has no secret of this cluster; give its folder, or copy {places.SECRET} of a "
                 "server over each cluster_secret there"
             )
-        path = self._folder / NEXT
-        if not path.exists():
-            _write(path, [generate_secret(SystemEntropy())])
-        self._secret = read_text(path).strip()
-        self._key = _keyring([self._secret], path).key_ids[0]
+        file = self._files.next
+        if not file.path.exists():
+            file.write([generate_secret(SystemEntropy())])
+        self._secret = "\n".join(file.read())
+        self._key = _keyring([self._secret], file.path).key_ids[0]
 
     def _note(self, number: int) -> None:
         """Bring the folder to the end of a round, and trust its CAs of HTTPS from now on."""
         from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
 
-        found = {file: read_text(file).split() for file in self._files}
-        every = list(dict.fromkeys(line for lines in found.values() for line in lines))
+        found = [(file, file.read()) for file in self._files.servers]
+        every = list(dict.fromkeys(line for _, lines in found for line in lines))
         if number == len(_ROUNDS):
-            former = self._folder / FORMER
-            kept = read_text(former, may_be_empty=True).split() if former.exists() else []
-            _write(former, list(dict.fromkeys([self._secret, *every, *kept])))
-        for file, lines in found.items():
-            _write(file, after_round(lines, self._secret, number))
+            former = self._files.former
+            kept = former.read(may_be_empty=True) if former.path.exists() else []
+            former.write(list(dict.fromkeys([self._secret, *every, *kept])))
+        for file, lines in found:
+            file.write(after_round(lines, self._secret, number))
         # A folder may have a secret from before an earlier change, which must not return to the clients.
         listed = [each for each in every if _keyring([each], self._folder).key_ids[0] in self._held]
         pems = HttpsCA(_keyring(after_round(listed, self._secret, number), self._folder)).pems
@@ -363,7 +357,7 @@ COMMANDS = (
             Flag("beside", "Refuse a server that lacks the key with this ID.", placeholder="key", kind=Kind.WORD),
             Flag(
                 "timeout",
-                "How long to wait for the reload. The default is 15s.",
+                "How long to wait for the reload. The default is 15s, and more for a sealed secret.",
                 placeholder="duration",
                 kind=Kind.DURATION,
             ),

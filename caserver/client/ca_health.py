@@ -16,8 +16,8 @@ _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
 _READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 
-WARNINGS = {"CallerAtLimit"}  # codes with which the CA serves all other callers as usual
-NAMED_FOR_OPERATORS = {*WARNINGS, "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
+WARNINGS = {"CallerAtLimit", "SecretNotSealed"}  # codes with which the CA serves all other callers as usual
+NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
 REMEDIES = {name: code.remedy for name, code in CODES.items()}
 
 

@@ -47,6 +47,15 @@ CODES = {
         "list.",
         "add the former secret to the list and reload",
     ),
+    "SecretNotOpened": Code(
+        "This server runs, but it could not open its [sealed secret](../guides/sealed-secret.md) at its next start.",
+        "do not restart that server; its log has the command's error. Repair the cause, then reload the server",
+    ),
+    "SecretNotSealed": Code(
+        "This server has the setting `cluster_secret_seal`, but a plain secret is in its settings or in its `data_dir`. "
+        "`doctor` shows a warning.",
+        "run caserver secret seal there, and delete a file cluster_secret in its data_dir; or remove the setting",
+    ),
     "RevocationUnfinished": Code(
         "A [revocation](roots.md#revocation) has begun, but the old roots are still trusted. So the stolen leaves "
         "still work.",

@@ -116,6 +116,11 @@ def parse_hcl(name: str, text: str, *, is_file: bool = False) -> Document:
     return _read(name, _HCL(name, text, is_file=is_file))
 
 
+def hcl_string(text: str) -> str:
+    """Return a text in quotes, such that ``parse_hcl`` reads it unchanged."""
+    return re.sub(r"([$%])\{", r"\1\1{", json.dumps(text, ensure_ascii=False))
+
+
 def parse_policy(name: str, text: str) -> Document:
     """Read the rules of a policy, HCL or JSON. A key may repeat, so each table maps it to the list of its values."""
     if not text.lstrip().startswith("{"):

@@ -46,6 +46,7 @@ from caserver.server.config.listeners import (
     read_ports,
 )
 from caserver.server.config.reader import ConfigReader
+from caserver.server.config.seal_settings import check_secrets, read_sealing
 from caserver.server.config.servers import (
     Peer,
     check_joins,
@@ -57,6 +58,7 @@ from caserver.server.config.servers import (
 )
 from caserver.server.config.snapshot_settings import SnapshotSettings, read_snapshot
 from caserver.server.config.tls_settings import CheckTLS, TLSFiles, read_tls
+from caserver.server.keys.sealed_secret.sealing import BLOCK, Sealing
 
 _DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 CheckCA = Callable[["ConnectSettings"], object]  # raises InvalidConfig
@@ -88,7 +90,8 @@ class AgentConfig(msgspec.Struct, frozen=True):
     listen: ListenOn
     ports: Ports
     peers: Mapping[str, Peer]  # by name: this server and its first contacts; empty: a single server
-    cluster_secrets: tuple[Secret, ...]  # the first seals and issues; empty: a single server that generates its own
+    # The first seals and issues; empty: a single server that generates its own. ``known_keyring`` opens sealed ones.
+    cluster_secrets: tuple[Secret, ...]
     connect: ConnectSettings
     acl: ACLSettings
     audit: AuditSettings
@@ -102,6 +105,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     snapshot: SnapshotSettings = SnapshotSettings()
     join_existing: bool = False  # like ``rejoin``, but only for an empty data directory
+    sealing: Sealing | None = None  # None: the secrets are stored plain
 
     @property
     def auto_tls(self) -> bool:
@@ -220,6 +224,8 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
         log_level=read_log_level(top),
         log_json=top.flag("log_json"),
     )
+    sealing = read_sealing(reader, top.mapping(BLOCK), config.data_dir)
+    check_secrets(reader, config.cluster_secrets, sealing)
     reader.done(top)
     if config.exposed:
         reader.warnings.append(
@@ -246,7 +252,7 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
         reader.warnings.append(
             f"ignored settings of Consul, which have no meaning here: {', '.join(sorted(reader.ignored))}"
         )
-    return msgspec.structs.replace(config, warnings=tuple(reader.warnings))
+    return msgspec.structs.replace(config, sealing=sealing, warnings=tuple(reader.warnings))
 
 
 def _warn_of_separate_ca(reader: ConfigReader, datacenter: str) -> None:

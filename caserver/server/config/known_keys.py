@@ -46,6 +46,22 @@ CLUSTER_SETTINGS = (
         "A file that contains the cluster secret, instead of `cluster_secret`. Several secrets need one line each.",
     ),
     Setting(
+        "cluster_secret_seal.seal_with",
+        "A command that reads the cluster secret from standard input, and prints it "
+        "[sealed](../guides/sealed-secret.md). It runs without a shell, and only a file can set it.",
+    ),
+    Setting(
+        "cluster_secret_seal.open_with",
+        "A command that reads the output of `seal_with` from standard input, and prints the cluster secret. The same "
+        "rules apply.",
+    ),
+    Setting("cluster_secret_seal.timeout", "How long one run of these commands may take, up to `5m`.", default=20.0),
+    Setting(
+        "cluster_secret_seal.check_interval",
+        "How often a running server checks that its next start would open the secret. The minimum is `1s`.",
+        default=600.0,
+    ),
+    Setting(
         "bind_addr",
         "The address on which this server listens for the other servers. `::` means all IPv6 and IPv4 addresses.",
         otherwise="the address in this server's `peer` block",

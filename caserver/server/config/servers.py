@@ -18,7 +18,7 @@ from caserver.server.config.addresses import is_host, is_wildcard, read_address
 from caserver.server.config.interfaces import Interface, expand, local_interfaces
 from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
-from caserver.server.keys.keyring import decode_secret
+from caserver.server.keys.sealed_secret.lines import key_id
 
 SERVER_PORT: int = DEFAULTS["ports.server"]
 FORWARD_PORT: int = DEFAULTS["ports.forward"]
@@ -202,7 +202,10 @@ def _host_of(item: str) -> str:
 
 
 def read_secrets(reader: ConfigReader, top: Fields, peers: Mapping[str, Peer]) -> tuple[Secret, ...]:
-    """Return ``cluster_secret`` or the lines of ``cluster_secret_file``. The first one seals and issues."""
+    """Return ``cluster_secret`` or the lines of ``cluster_secret_file``. The first one seals and issues.
+
+    A sealed line stays sealed: reading the settings runs no command.
+    """
     texts, file = top.texts("cluster_secret"), top.text("cluster_secret_file")
     if file:
         if texts:
@@ -241,11 +244,12 @@ def _lines(reader: ConfigReader, top: Fields, file: Path) -> tuple[str, ...]:
 
 
 def _checked(top: Fields, key: str, texts: Sequence[str]) -> tuple[Secret, ...]:
+    key_ids = []
     for index, text in enumerate(texts):
         try:
-            decode_secret(text)
+            key_ids.append(key_id(Secret(text)))
         except ValueError as exc:
             top.fault(key, str(exc), name=f"{key}[{index}]" if len(texts) > 1 else key)
-    if len(set(texts)) < len(texts):
+    if len(set(texts)) < len(texts) or len(set(key_ids)) < len(key_ids):
         top.fault(key, "the same secret is listed twice", "keep one of them")
     return tuple(map(Secret, texts))

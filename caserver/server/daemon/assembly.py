@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.pki.post_quantum.library import TLSLibrary, own_library
@@ -103,6 +104,7 @@ def assemble(
     reload: Callable[[], Awaitable[Reloaded]],
     certificate: Callable[[], Validity | None] = lambda: None,
     https_fault: Callable[[], str] = str,
+    secret_problems: Callable[[], tuple[Problem, ...]] = tuple,
     key_history: Callable[[], KeyHistory] = KeyHistory,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
@@ -117,7 +119,8 @@ def assemble(
 
     ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
-    ``https_fault`` why its files are not in force. ``download`` reaches the endpoints of partners.
+    ``https_fault`` why its files are not in force, ``secret_problems`` those of a sealed secret. ``download`` reaches the
+    endpoints of partners.
     """
     config, omissions = settings(), Omissions()
 
@@ -127,7 +130,12 @@ def assemble(
 
     def problems() -> tuple[Problem, ...]:
         https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
-        stored = (*schedule.problems(), *size_problems(log.state.acl), *omissions.problems(log.state))
+        stored = (
+            *schedule.problems(),
+            *size_problems(log.state.acl),
+            *omissions.problems(log.state),
+            *secret_problems(),
+        )
         return (*trust_problems(log.state), *authority.degraded, *reach.problems, *audit.degraded, *stored, *https)
 
     def certificates() -> tuple[Expiry, ...]:
@@ -232,7 +240,7 @@ def assemble(
             **cluster_servers.handlers,
             **recent.handlers,
             **receipts.handlers,
-            **schedule.handlers,
+            ReadBackups: partial(_report_backups, schedule, secret_problems),
             **reach.handlers,
             **libraries.handlers,
         },
@@ -373,6 +381,14 @@ def assemble(
     }
     for_peer = partial(_for_peer, execute, log, raft)
     return Server(node, gate, tokens, authority, dispatcher, for_peer, background, schedule, guard)
+
+
+async def _report_backups(
+    schedule: BackupSchedule, others: Callable[[], tuple[Problem, ...]], caller: Caller, request: ReadBackups
+) -> BackupsRead:
+    """Add the ``others`` to the problems: below cluster level 4, `doctor` learns of a follower's problems only here."""
+    report = await schedule.read(caller, request)
+    return replace(report, problems=(*report.problems, *others()))
 
 
 async def _backups_of(server: str, log: Log, schedule: BackupSchedule, leader: LeaderClient) -> BackupsRead:

@@ -26,7 +26,6 @@ from caserver.server.daemon.health import Problem
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
 from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups
-from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log
 from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.views.decisions import access_sum, decisions
@@ -76,7 +75,6 @@ class BackupSchedule:
         self._sum = ((-1, 0), 0)  # version of the ACLs, and their ``access_sum``
         self._sum_at = float("-inf")  # monotonic; from then on, it may be computed again
         self._fault = ""
-        self.handlers: Handlers = {ReadBackups: self._read}
 
     def configure(self, settings: SnapshotSettings) -> None:
         """Put ``settings`` into force, and retry a failed backup at once."""
@@ -118,7 +116,8 @@ class BackupSchedule:
         # The wall clock may be set back, and the monotonic one stops while the machine is suspended.
         return max(self._clock.monotonic() - monotonic, (self._clock.now() - backup.at).total_seconds())
 
-    async def _read(self, _caller: Caller, _request: ReadBackups) -> BackupsRead:
+    async def read(self, _caller: Caller, _request: ReadBackups) -> BackupsRead:
+        """Answer another server, with only the members that the cluster level has."""
         return self.report() if self._log.state.level >= INHERITANCE_LEVEL else BackupsRead(self.problems())
 
     async def _keep(self, directory: Path) -> None:

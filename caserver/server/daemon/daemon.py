@@ -37,6 +37,7 @@ from caserver.server.daemon.machine import RaftLog, channel_to_peers, providers_
 from caserver.server.daemon.own_secret import keyring_of
 from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
 from caserver.server.daemon.reloading import Reloading
+from caserver.server.daemon.sealed_secret import SealedSecret
 from caserver.server.daemon.secret_change import SecretChange
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.keys.audit_keys import AuditKeys
@@ -89,7 +90,7 @@ async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: 
 class _Agent:
     """One server and its process."""
 
-    _settings: Reloading  # set at the start, before a signal is handled
+    _settings: Reloading  # set at the start, before ``_has_settings``
 
     def __init__(self, config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> None:
         self._first_config, self._read, self._restore = config, read, restore
@@ -99,7 +100,15 @@ class _Agent:
         self._reloads: set[asyncio.Task[None]] = set()
         self._supervisor = Supervisor()
         self._stopping = asyncio.Event()
+        self._has_settings = asyncio.Event()
         self._failed = False
+        self._sealed = SealedSecret(
+            config,
+            read=read,
+            clock=self._clock,
+            threads=DetachedWorkers(),
+            tell=lambda status: notify(os.environ, f"STATUS={status}"),
+        )
 
     async def run(self) -> int:
         """Start, wait for a signal or a failure, and stop; return the exit code."""
@@ -108,6 +117,13 @@ class _Agent:
             loop.add_signal_handler(number, self._stop)
         loop.add_signal_handler(signal.SIGHUP, self._start_reload)
         release_reloads()
+        if self._first_config.sealing is not None:
+            opening = asyncio.ensure_future(self._sealed.at_start())
+            if await first(self._stopping.wait(), opening) is not opening:
+                _log.info("stopped")
+                return EXIT_OK
+            self._first_config = opening.result()
+            configure_logs(self._first_config, self._clock)  # now it knows the secrets to hide
         async with AsyncExitStack() as stack:
             log, server = await self._start(stack)
             notify(os.environ, "READY=1")  # without a leader, too: the other servers may start later
@@ -138,8 +154,15 @@ class _Agent:
         restored = begin_from_folder(config, backups, entropy) or restored
         backups = since_beginning(config.data_dir, backups)
         self._settings = Reloading(
-            config, read=self._read, keyring=keyring, clock=clock, workers=workers, check_connect=_initial_configuration
+            config,
+            read=self._read,
+            keyring=keyring,
+            clock=clock,
+            workers=workers,
+            check_connect=_initial_configuration,
+            sealed=self._sealed,
         )
+        self._has_settings.set()
         listeners, waiting = len(self._settings.endpoints.listeners), config.limits.http_max_blocked_queries
         shares = Shares.of(raise_limit(), listeners=listeners, waiting=waiting)
         trail = await start_trail(config, stack, self._supervisor, keys=AuditKeys(keyring), clock=clock)
@@ -171,6 +194,7 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
+            secret_problems=self._sealed.problems,
             key_history=lambda: secrets.history,
             trail=trail,
             backup_disk=DetachedWorkers(),
@@ -184,7 +208,12 @@ class _Agent:
             stack.push_async_callback(self._close, channel)
             stack.push_async_callback(server.node.receipts.hand_over)
         https = {} if config.tls is None else {"HTTPS certificate": self._settings.keep_certificate}
-        for name, work in {"check process": checker.run, **server.background, **https}.items():
+        for name, work in {
+            "check process": checker.run,
+            "secret watch": self._watch_secret,
+            **server.background,
+            **https,
+        }.items():
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
         return log, server
@@ -205,12 +234,16 @@ class _Agent:
             "agent started", http=", ".join(api.shown), datacenter=config.datacenter, peers=len(config.peers) or 1
         )
 
+    async def _watch_secret(self) -> None:
+        await self._sealed.watch(lambda: self._settings.config)
+
     def _start_reload(self) -> None:
         task = asyncio.get_running_loop().create_task(self._reload())
         self._reloads.add(task)
         task.add_done_callback(self._reloads.discard)
 
     async def _reload(self) -> None:
+        await self._has_settings.wait()
         with contextlib.suppress(ReloadFailed):  # logged already
             await self._settings.reload()
 

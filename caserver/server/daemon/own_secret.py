@@ -15,6 +15,7 @@ from caserver.common.text.text_files import decode
 from caserver.errors import Corrupt
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.keys.keyring import SECRET_BYTES, Keyring, decode_secret
+from caserver.server.keys.sealed_secret.sealing import opened
 from caserver.server.raft.storage.disk import PosixDisk
 from caserver.server.raft.storage.file_names import DATA_FILES
 
@@ -32,9 +33,9 @@ def keyring_of(config: AgentConfig, entropy: Entropy) -> Keyring:
 def known_keyring(config: AgentConfig) -> Keyring | None:
     """Return the keys of a server that has started before, for commands that read its files; None if it has none yet.
 
-    Corrupt if its own secret is invalid.
+    Corrupt if its own secret is invalid, or if a sealed one does not open.
     """
-    secrets = [decode_secret(secret.reveal()) for secret in config.cluster_secrets]
+    secrets = [decode_secret(secret.reveal()) for secret in opened(config.cluster_secrets, config.sealing)]
     if not secrets and config.data_dir is not None and (own := _read(config.data_dir)) is not None:
         secrets = [own]
     return Keyring(secrets) if secrets else None

@@ -22,12 +22,15 @@ from caserver.server.api.documents.agent import KeptSetting, Reloaded
 from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.daemon.endpoints import Endpoints, read_endpoints, tls_stamp
 from caserver.server.daemon.own_secret import known_keyring
+from caserver.server.daemon.sealed_secret import SealedSecret
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 
 TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
-RELOADABLE = frozenset({"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "snapshot", "tls"})
+RELOADABLE = frozenset(
+    {"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "sealing", "snapshot", "tls"}
+)
 _NOT_SETTINGS = frozenset({"warnings"})
 # Fields whose keys in a file have another name.
 _KEYS = {
@@ -36,6 +39,7 @@ _KEYS = {
     "own_address": "advertise_addr",
     "peers": "peer",
     "cluster_secrets": "cluster_secret",
+    "sealing": "cluster_secret_seal",
     "raft_multiplier": "performance.raft_multiplier",
     "rpc_hold_timeout": "performance.rpc_hold_timeout",
 }
@@ -68,18 +72,19 @@ class Reloading:
         clock: Clock,
         workers: Workers,
         check_connect: Callable[[AgentConfig], object],
+        sealed: SealedSecret | None = None,
     ) -> None:
         """Read the files that ``config`` names; InvalidConfig if one is unusable.
 
         ``read`` reads the settings again. ``check_connect`` checks the first configuration of the CA. Both raise
-        InvalidConfig.
+        InvalidConfig. ``sealed`` has opened the secrets of ``config``, and opens those of each reload.
         """
         self.config = config
         self._keyring, self._clock = keyring, clock
         self.endpoints = self._endpoints(config)
         self.https_fault = ""  # why the present files of HTTPS are not in force
         self.secrets: Secrets | None = None  # set before ``start``
-        self._read = read
+        self._sealed = sealed or SealedSecret(config, read=read, clock=clock, threads=workers)
         self._workers = workers
         self._check_connect = check_connect
         self._one_at_a_time = asyncio.Lock()
@@ -98,7 +103,8 @@ class Reloading:
         apply, initialized = await shielded(self._started)
         async with self._one_at_a_time:
             try:
-                config, found, keyring, endpoints = await self._workers.run(self._checked, initialized())
+                fresh, unopened = await self._sealed.at_reload(self.config)
+                config, found, keyring, endpoints = await self._workers.run(self._checked, fresh, initialized())
                 secrets = None if keyring.key_ids == self._keyring.key_ids else self.secrets
                 if secrets is not None:
                     secrets.check(keyring)
@@ -110,6 +116,10 @@ class Reloading:
                 _log.warning(warning)
             for each in found.kept:
                 _log.warning(f"{each.setting}: changed, but not applied: {each.remedy}")
+            if unopened:
+                _log.warning("the next start could not open the secret", reason=unopened)
+                remedy = f"the server goes on, but its next start could not open the secret: {unopened}"
+                found = replace(found, kept=(*found.kept, KeptSetting("cluster_secret", remedy)))
             self.config, self.endpoints = config, endpoints
             if secrets is not None:
                 await shielded(asyncio.ensure_future(secrets.change(keyring)))  # also if the caller leaves
@@ -153,9 +163,9 @@ class Reloading:
             raise InvalidConfig(f"cert_file: the new certificate is only valid from {begin} to {end}")
         return found
 
-    def _checked(self, initialized: bool) -> tuple[AgentConfig, Reloaded, Keyring, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
+    def _checked(self, fresh: AgentConfig, initialized: bool) -> tuple[AgentConfig, Reloaded, Keyring, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
         """Return the next settings, the effect of the reload, the keys and the endpoints. Reads files: on a thread."""
-        fresh, current = self._read(), self.config
+        current = self.config
         changed = [each.name for each in fields(fresh) if getattr(fresh, each.name) != getattr(current, each.name)]
         applied = RELOADABLE.intersection(changed)
         if (fresh.tls is None) != (current.tls is None):

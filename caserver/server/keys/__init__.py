@@ -7,6 +7,9 @@
 * sealed in the state: the keys of roots, of the CSR and of JWT-SVIDs, an operator's ``PrivateKey``, the tokens of providers,
   and the HMAC key of ACL tokens
 
+The settings may have the cluster secret itself sealed by a key service. ``sealed_secret/`` gives it to the operator's command
+that seals it, and gets it back from the command that opens it.
+
 **Who gets what.** The daemon and some commands build a ``Keyring``, only to wrap it in narrow objects. Every other room
 gets these objects. They ask the keyring at each use, so a reload that changes the secret (``Keyring.adopt``) reaches them all.
 A ``FileKeys`` and a ``NodeIdentity`` are fixed; ``daemon/secret_change.py`` makes their holders ask for new ones.

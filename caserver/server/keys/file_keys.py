@@ -91,6 +91,15 @@ class FileKeys:
         return dict(document)
 
 
+def unverified(content: bytes) -> tuple[str, dict[str, Any]]:
+    """Return the key ID that a document names, and the document, which anybody may have written; ValueError."""
+    try:
+        document = json.loads(content)
+        return bytes.fromhex(document.pop(_MAC))[:KEY_ID_BYTES].hex(), dict(document)
+    except (KeyError, TypeError, AttributeError, RecursionError) as exc:
+        raise ValueError("it is not a file of caserver") from exc
+
+
 def other_format(file: str, found: object, version: object, remedy: str = _SAME_RELEASE) -> Unreadable:
     """Return the error for a file with another format."""
     return Unreadable(f"{file} has format {found}, this release reads format {version}: {remedy}")

@@ -1,0 +1,180 @@
+"""Opens the sealed secret of a server at its start and at a reload, and checks between them that the next start would.
+
+Commands run on threads of their own, so neither the event loop nor the pool of workers waits for a key service. Each verdict
+also becomes the status of the unit, which `install` and `secret seal` read: only the service itself proves its sandbox.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import suppress
+
+import structlog
+from msgspec.structs import replace
+
+from caserver.common.awaiting import shielded, wait_at_most, within
+from caserver.common.backoff import Backoff
+from caserver.common.environment import Clock, Workers
+from caserver.common.text.fields import Secret
+from caserver.errors import InvalidConfig
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.own_secret import SECRET_FILE
+from caserver.server.keys.sealed_secret.lines import is_sealed, key_id
+from caserver.server.keys.sealed_secret.sealing import BLOCK, SealFailed, fingerprint, opened
+from caserver.server.keys.sealed_secret.verdicts import verdict
+
+START_RETRY = (1.0, 30.0)  # seconds until the first and the latest attempts of a start
+CHECK_RETRY = (10.0, 120.0)  # the same after a failed check
+_KILLED_WITHIN = 2.0  # seconds
+
+_log = structlog.get_logger("caserver.agent")
+
+
+class SealedSecret:
+    """Turns settings with sealed secrets into settings with plain ones. Without commands in the settings, it does nothing."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        *,
+        read: Callable[[], AgentConfig],
+        clock: Clock,
+        threads: Workers,
+        tell: Callable[[str], object] = lambda _: None,
+    ) -> None:
+        """``read`` reads the settings again; InvalidConfig. ``tell`` sets the status of the unit."""
+        self._stored, self._read, self._clock, self._threads, self._tell = config, read, clock, threads, tell
+        self._node = config.node_name
+        self._fault, self._is_plain = "", False
+        self._rescheduled = asyncio.Event()
+        self._one_at_a_time = asyncio.Lock()  # so that a slow check cannot replace a later verdict
+
+    def problems(self) -> tuple[tuple[str, str], ...]:
+        """Return code and reason of each problem. Clients without a token see them, so they lack the command's output."""
+        found = []
+        if self._fault:
+            found.append(
+                ("SecretNotOpened", f"{self._node} could not open its secret at the next start: {self._fault}")
+            )
+        if self._is_plain:
+            found.append(("SecretNotSealed", f"{self._node} has commands to seal its secret, but stores a plain one"))
+        return tuple(found)
+
+    async def at_start(self) -> AgentConfig:
+        """Return the settings with plain secrets. Keep trying until cancelled, with the settings as they are each time."""
+        backoff, config = Backoff(*START_RETRY), self._stored
+        while True:
+            try:
+                return replace(config, cluster_secrets=await self._open(config))
+            except SealFailed as exc:
+                pause = backoff.next()
+                _log.error("the secret cannot be opened, the server keeps trying", reason=str(exc), retry_after=pause)
+            await self._clock.sleep(pause)
+            try:
+                config = await self._threads.run(self._read)
+            except InvalidConfig as exc:
+                _log.error("the changed settings are not used", faults=exc.detail.splitlines())
+
+    async def at_reload(self, current: AgentConfig) -> tuple[AgentConfig, str]:
+        """Read the settings; return them with plain secrets, and why the next start would fail, if so. InvalidConfig.
+
+        While the key service is down, all settings can change but the secrets: the server has opened those already.
+        """
+        async with self._one_at_a_time:
+            try:
+                fresh = await self._fresh()
+                try:
+                    return replace(fresh, cluster_secrets=await self._open(fresh)), ""
+                except SealFailed as exc:
+                    if [*map(key_id, fresh.cluster_secrets)] != [*map(key_id, current.cluster_secrets)]:
+                        raise InvalidConfig(f"cluster_secret: {exc}") from exc
+                    return replace(fresh, cluster_secrets=current.cluster_secrets), str(exc)
+            finally:
+                self._rescheduled.set()
+
+    async def watch(self, current: Callable[[], AgentConfig]) -> None:
+        """Check the files and the open command from time to time, until cancelled. ``current`` has the settings in force."""
+        backoff = Backoff(*CHECK_RETRY)
+        while True:
+            self._rescheduled.clear()
+            sealing = self._stored.sealing
+            if not self._fault:
+                backoff.reset()
+            if sealing is None and not self._fault:
+                await self._rescheduled.wait()
+                continue
+            pause = sealing.check_interval if sealing else CHECK_RETRY[1]
+            try:
+                await within(self._clock, backoff.next(pause) if self._fault else pause, self._rescheduled.wait())
+            except TimeoutError:
+                async with self._one_at_a_time:
+                    await self._check(current())
+
+    async def _check(self, current: AgentConfig) -> None:
+        had_fault = bool(self._fault)
+        try:
+            config = await self._fresh()
+        except InvalidConfig as exc:
+            if self._concerns_secret(exc):
+                _log.warning("the next start could not open the secret", faults=exc.detail.splitlines())
+                return
+            config = self._stored
+        try:
+            secrets = await self._open(config)
+        except SealFailed as exc:
+            _log.warning("the next start could not open the secret", reason=str(exc))
+            return
+        if current.cluster_secrets and current.cluster_secrets[0] not in secrets:
+            self._fault = f"its settings lack key {key_id(current.cluster_secrets[0])}, which it uses"
+        elif had_fault:
+            _log.info("the secret can be opened again")
+
+    async def _fresh(self) -> AgentConfig:
+        try:
+            return await self._threads.run(self._read)
+        except InvalidConfig as exc:
+            if self._concerns_secret(exc):
+                self._fault = "the settings or the file of the secret have a fault"
+            raise
+
+    def _concerns_secret(self, exc: InvalidConfig) -> bool:
+        return (BLOCK if self._stored.sealing is None else "cluster_secret") in exc.detail
+
+    async def _open(self, config: AgentConfig) -> tuple[Secret, ...]:
+        """Return the plain secrets of the settings, and note the verdict; SealFailed."""
+        lines, sealing, former = config.cluster_secrets, config.sealing, self._stored.sealing
+        self._stored = config
+        if sealing is None:
+            self._fault, self._is_plain = "", False
+            if former is not None:
+                self._tell("")
+            return lines
+        self._is_plain = await self._threads.run(_has_plain_secret, config)
+        try:
+            secrets = await self._run(config)
+        except SealFailed as exc:
+            self._fault = exc.cause
+            self._tell(verdict(fingerprint(lines, sealing), str(exc)))
+            raise
+        self._fault = ""
+        self._tell(verdict(fingerprint(lines, sealing)) if any(map(is_sealed, lines)) else "")
+        return secrets
+
+    async def _run(self, config: AgentConfig) -> tuple[Secret, ...]:
+        cancelled = asyncio.Event()
+        run = asyncio.ensure_future(self._threads.run(opened, config.cluster_secrets, config.sealing, cancelled.is_set))
+        try:
+            return await shielded(run)
+        except asyncio.CancelledError:  # the command must not outlive the server
+            cancelled.set()
+            with suppress(SealFailed):
+                await wait_at_most(self._clock, _KILLED_WITHIN, run)
+            raise
+
+
+def _has_plain_secret(config: AgentConfig) -> bool:
+    """A server that was single once has generated its secret in its data directory."""
+    is_left = config.data_dir is not None and os.path.lexists(config.data_dir / SECRET_FILE)
+    return is_left or not all(map(is_sealed, config.cluster_secrets))

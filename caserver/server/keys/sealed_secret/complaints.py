@@ -1,0 +1,31 @@
+"""Makes the standard error of a command fit for a log.
+
+A command may print the secret or its own credentials there, as ``sh -x`` and debug flags do. If opening has failed, the secret
+is unknown, so nothing can search for it. Instead, everything that does not look like words is hidden.
+"""
+
+from __future__ import annotations
+
+import re
+
+from caserver.common.text.fields import REDACTED
+
+_SHOWN_MAX = 400  # characters, from the end
+_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+_RUN = re.compile(r"[A-Za-z0-9+/=_%\\-]{10,}")
+_WORD = re.compile(r"[A-Z]?[a-z]{0,20}|[A-Z]{1,12}|[a-z]*(?:[A-Z][a-z]{2,})+|v\d|\d{1,5}")
+_DUMP = re.compile(r"(?:(?<!\w)(?:(?:0x)?[0-9a-fA-F]{1,8}|\S{1,2}|'.')(?:[ :,]+|$)){8,}")  # as od and xxd print bytes
+
+
+def complaint(stderr: bytes) -> str:
+    """Return the end of standard error as one line, without anything that may be a secret."""
+    text = " ".join(_COLOUR.sub("", stderr.decode(errors="replace")).split())
+    if "\ufffd" in text or not text.isprintable():
+        return "(binary data)"
+    text = _DUMP.sub(f"{REDACTED} ", _RUN.sub(_if_words, text)).strip()
+    return text if len(text) <= _SHOWN_MAX else f"...{text[-_SHOWN_MAX:]}"
+
+
+def _if_words(run: re.Match[str]) -> str:
+    is_words = all(_WORD.fullmatch(each) for each in re.split(r"[/=_-]", run[0]))
+    return run[0] if is_words else REDACTED

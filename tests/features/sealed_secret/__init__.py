@@ -1,0 +1,1 @@
+"""A cluster secret that commands of the operator seal and open."""
