@@ -27,6 +27,7 @@ Wanted = str | bytes | re.Pattern[bytes]
 _LAYERS = 4  # a key is base64 in PEM, in the state, in a part of a restore, and in an export of the log
 _PIECE = 12  # bytes of a private number that count as a leak; the first line of a PEM has as many
 _BASE64 = re.compile(rb"[\w+/-]{8,}")
+_GZIP = re.compile(rb"\x1f\x8b\x08")
 _HEX = re.compile(rb"[0-9a-fA-F]{8,}")
 _BREAKS = re.compile(rb"\\+[nr]|[\r\n]")
 _BYTES_REPR = re.compile(rb"""b'((?:[^'\\]|\\.)*)'|b"((?:[^"\\]|\\.)*)\"""")
@@ -47,7 +48,11 @@ def files_in(*paths: Path) -> bytes:
     """Return the content of these files, and of all files below these directories."""
     files = [each for path in paths for each in (path, *path.rglob("*")) if each.is_file()]
     assert len(files) >= len(paths), f"there is nothing to search in one of {paths}"
-    return b"\0".join(each.read_bytes() for each in files)
+    contents = []
+    for each in files:
+        with suppress(FileNotFoundError):  # a running server has renamed its draft
+            contents.append(each.read_bytes())
+    return b"\0".join(contents)
 
 
 def _is_in(data: bytes, secret: Wanted) -> bool:
@@ -79,9 +84,9 @@ def _forms(secret: bytes) -> Iterator[bytes]:
 
 def _decoded(data: bytes) -> Iterator[bytes]:
     """Undo one encoding of each part. The text before a part may look like it, so every alignment is tried."""
-    if data.startswith(b"\x1f\x8b"):
+    for member in _GZIP.finditer(data):  # a backup has three, and ``files_in`` joins files
         with suppress(zlib.error):
-            yield zlib.decompressobj(wbits=31).decompress(data)
+            yield zlib.decompressobj(wbits=31).decompress(memoryview(data)[member.start() :])
     for single, double in _BYTES_REPR.findall(data):
         with suppress(ValueError, DeprecationWarning):
             yield (single or double).decode("unicode_escape").encode("latin-1")

@@ -60,3 +60,9 @@ def test_a_key_is_found_in_every_format_but_not_in_its_public_key(name):
 def test_a_search_in_nothing_is_a_mistake_of_the_test():
     with pytest.raises(AssertionError, match="nothing to search"):
         leaks(b"", TOKEN)
+
+
+def test_a_secret_is_found_in_any_member_of_a_gzip_file_behind_other_files():
+    secret = "the secret " * 9
+
+    assert leaks(b"other file\0" + gzip.compress(b"first") + gzip.compress(secret.encode()), secret) == [secret]
