@@ -5,6 +5,7 @@ import os
 import pwd
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -120,6 +121,7 @@ def test_the_secret_is_in_no_argument_or_variable_and_no_core_is_dumped(service,
     [
         *("cat", "base64", "base64 -d", "od -c", "od -tx1", "od -An -tu1", "base64 -d | od -An -tx1 | tr -d ' '"),
         *('sed \'s/.*/{"plaintext":"&"}/\'', "sed 's|/|%2F|g; s|+|%2B|g'", "tr +/ -_", "fold -w 16", "gzip"),
+        f"base64 -d | {sys.executable} -c 'import sys; print(bytes([59, 200]).join(sys.stdin.buffer.read(1) for _ in range(32)))'",
     ],
 )
 def test_standard_error_shows_no_part_of_a_secret(printer):

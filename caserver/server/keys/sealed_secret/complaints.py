@@ -12,6 +12,8 @@ from caserver.common.text.fields import REDACTED
 
 _SHOWN_MAX = 400  # characters, from the end
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+_ESCAPE = re.compile(r"\\(?:x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|[0-3][0-7]{2})")  # a byte, as programs quote it
+_ESCAPES_MAX = 2  # such as a pair of quotes in JSON
 _RUN = re.compile(r"[A-Za-z0-9+/=_%\\-]{10,}")
 _WORD = re.compile(r"[A-Z]?[a-z]{0,20}|[A-Z]{1,12}|[a-z]*(?:[A-Z][a-z]{2,})+|v\d|\d{1,5}")
 _DUMP = re.compile(r"(?:(?<!\w)(?:(?:0x)?[0-9a-fA-F]{1,8}|\S{1,2}|'.')(?:[ :,]+|$)){8,}")  # as od and xxd print bytes
@@ -20,7 +22,7 @@ _DUMP = re.compile(r"(?:(?<!\w)(?:(?:0x)?[0-9a-fA-F]{1,8}|\S{1,2}|'.')(?:[ :,]+|
 def complaint(stderr: bytes) -> str:
     """Return the end of standard error as one line, without anything that may be a secret."""
     text = " ".join(_COLOUR.sub("", stderr.decode(errors="replace")).split())
-    if "\ufffd" in text or not text.isprintable():
+    if "\ufffd" in text or not text.isprintable() or len(_ESCAPE.findall(text)) > _ESCAPES_MAX:
         return "(binary data)"
     text = _DUMP.sub(f"{REDACTED} ", _RUN.sub(_if_words, text)).strip()
     return text if len(text) <= _SHOWN_MAX else f"...{text[-_SHOWN_MAX:]}"

@@ -1,0 +1,189 @@
+"""How a server opens its secret, and checks its next start. The commands are real, and the test moves the clock."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from structlog.testing import capture_logs
+
+from caserver.cli.secret_files import SecretFile
+from caserver.common.environment import InlineWorkers, SystemClock
+from caserver.common.text.fields import Secret
+from caserver.common.workers import DetachedWorkers
+from caserver.errors import ReloadFailed
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.own_secret import known_keyring
+from caserver.server.daemon.reloading import Reloading
+from caserver.server.daemon.sealed_secret import SealedSecret
+from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.doubles.key_service import DOWN, HANGS
+from tests.testkit.judges.leaks import leaks
+from tests.testkit.processes.cluster import Cluster, keygen, wait_for
+
+PLAIN = keygen()
+INTERVAL = 600
+
+
+class Server:
+    """The files of one server, and the parts that read them."""
+
+    def __init__(self, directory, service, threads=None):
+        self.file, self.settings = SecretFile(directory / "secret", service.sealing()), directory / "agent.hcl"
+        self.data_dir = directory / "data"
+        self.base = f'data_dir = "{self.data_dir}"\ncluster_secret_file = "{self.file.path}"\n'
+        self.settings.write_text(self.base + service.block())
+        self.file.write([PLAIN])
+        self.clock, self.status = ManualClock(), []
+        self._threads = threads or InlineWorkers()
+
+    def read(self):
+        return AgentConfig.load([str(self.settings)], flags={}, environ={}, hostname="n1")
+
+    def start(self):
+        self.sealed = SealedSecret(
+            self.read(), read=self.read, clock=self.clock, threads=self._threads, tell=self.status.append
+        )
+        return asyncio.ensure_future(self.sealed.at_start())
+
+    @asynccontextmanager
+    async def running(self):
+        config = await self.start()
+        parts = {"clock": SystemClock(), "workers": InlineWorkers(), "check_connect": repr, "sealed": self.sealed}
+        self.reloading = Reloading(config, read=self.read, keyring=known_keyring(config), **parts)
+        self.reloading.start(lambda *_: None, initialized=lambda: True)
+        watch = asyncio.ensure_future(self.sealed.watch(lambda: self.reloading.config))
+        await settle()
+        yield self
+        assert not watch.done()
+        watch.cancel()
+
+    @property
+    def codes(self):
+        return [code for code, _ in self.sealed.problems()]
+
+
+@pytest.fixture
+def server(tmp_path, service):
+    return Server(tmp_path, service)
+
+
+async def test_a_start_keeps_trying_with_growing_pauses_and_follows_corrected_settings(server, service):
+    server.settings.write_text(server.base + service.block(open_with="false"))
+    with capture_logs() as lines:
+        starting = server.start()
+        await server.clock.advance(100)
+        server.settings.write_text("half {")
+        await server.clock.advance(30)
+    assert [each["retry_after"] for each in lines if "retry_after" in each] == [1, 2, 4, 8, 16, 30, 30, 30, 30]
+    assert "cannot be opened: open_with (false) failed" in server.status[-1]
+
+    server.settings.write_text(server.base + service.block())
+    await server.clock.advance(30)
+
+    assert (starting.result().cluster_secrets, server.codes) == ((Secret(PLAIN),), [])
+
+
+async def test_a_server_checks_rarely_whatever_its_wall_clock_does_and_notices_the_repair(server, service):
+    async with server.running():
+        before = len(service.calls)
+        service.before("open", f"echo {PLAIN} >&2; exit 2")
+        for seconds in (10**8, -2 * 10**8):
+            server.clock.set_wall(seconds)
+            await server.clock.advance(INTERVAL / 2 - 1)
+        assert (len(service.calls), server.codes) == (before, [])
+
+        with capture_logs() as lines:
+            await server.clock.advance(INTERVAL)
+        assert server.codes == ["SecretNotOpened"]
+        assert len(service.calls) - before < 10
+        assert not leaks(repr((lines, server.status, server.sealed.problems())), PLAIN)
+
+        service.before("open", "")
+        await server.clock.advance(120)
+        assert server.codes == []
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda server: server.file.path.unlink(),
+        lambda server: server.file.path.write_text(server.file.path.read_text()[:-9]),
+        lambda server: server.file.write([keygen()]),
+        lambda server: server.settings.write_text(server.base),
+    ],
+    ids=["deleted", "cut off", "of another cluster", "without commands"],
+)
+async def test_a_check_reads_the_files_as_the_next_start_would(server, damage):
+    async with server.running():
+        damage(server)
+
+        await server.clock.advance(INTERVAL)
+
+        assert server.codes == ["SecretNotOpened"]
+
+
+async def test_without_the_key_service_a_reload_changes_all_but_the_secrets(server, service):
+    async with server.running():
+        server.file.write([PLAIN, keygen()])
+        server.settings.write_text(f'{server.settings.read_text()}log_level = "debug"')
+        service.before("open", DOWN)
+        with pytest.raises(ReloadFailed, match="connection refused"):
+            await server.reloading.reload()
+        assert (server.reloading.config.log_level, server.codes) == ("info", ["SecretNotOpened"])
+
+        server.file.replace(server.file.lines()[:1])
+        found = await server.reloading.reload()
+
+        assert (found.changed, found.kept[0].setting) == (("log_level",), "cluster_secret")
+        assert server.reloading.config.cluster_secrets == (Secret(PLAIN),)
+
+
+async def test_every_state_of_the_move_starts_and_an_unfinished_one_is_reported(server, service):
+    sealed, commands = server.file.path.read_text(), service.block()
+    there = [("", PLAIN, []), (commands, PLAIN, ["SecretNotSealed"]), (commands, sealed, [])]
+    async with server.running():
+        for block, stored, codes in (*there, *reversed(there)):
+            server.settings.write_text(server.base + block)
+            server.file.path.write_text(stored)
+
+            assert "cluster_secret" not in (await server.reloading.reload()).changed
+            assert server.codes == codes
+            assert known_keyring(server.read()).key_ids == known_keyring(server.reloading.config).key_ids
+
+        calls = service.calls
+        server.settings.unlink()  # without commands, nothing is read or run
+        await server.clock.advance(10 * INTERVAL)
+        assert (service.calls, server.codes) == (calls, [])
+
+
+async def test_the_generated_secret_of_a_server_that_was_single_is_reported(server):
+    server.data_dir.mkdir()
+    (server.data_dir / "cluster_secret").write_text(PLAIN)
+
+    async with server.running():
+        assert server.codes == ["SecretNotSealed"]
+
+
+async def test_the_event_loop_runs_while_a_command_hangs_and_a_stop_ends_the_command(tmp_path, service):
+    server = Server(tmp_path, service, DetachedWorkers())
+    service.before("open", HANGS)
+    starting = server.start()
+    await DetachedWorkers().run(wait_for, "the command", lambda: service.child)
+
+    starting.cancel()
+
+    await asyncio.wait([starting])
+    wait_for("the end of the child", service.child_has_ended, within=5)
+
+
+@pytest.mark.slow
+def test_sigterm_stops_a_server_that_waits_for_its_command(server, service, tmp_path):
+    service.before("open", HANGS)
+    settings = {"cluster_secret_file": str(server.file.path), "cluster_secret_seal": service.commands}
+    with Cluster(tmp_path / "cluster", ["n1"], settings=settings) as cluster:
+        cluster.start()
+        wait_for("the command", lambda: service.child)
+
+        assert cluster.stop(cluster.nodes[0], within=5) == 0
+
+    wait_for("the end of the child", service.child_has_ended, within=5)
