@@ -1,5 +1,6 @@
 """Real servers and agents of the former release beside those of this one. ``upgrade_test`` has the earlier releases."""
 
+import json
 from contextlib import ExitStack
 from datetime import UTC, datetime
 
@@ -21,6 +22,7 @@ from tests.cluster.upgrade_test import (
     write,
 )
 from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.doubles.key_service import DOWN, KeyService
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
@@ -112,3 +114,31 @@ def test_the_commands_after_a_theft_work_with_servers_of_the_former_release(tmp_
         assert f"roots: {fingerprint(partner)[:32]}" in cli(node, "connect ca partner list")
         assert planted["AccessorID"] in cli(node, f"acl token replace -delete-others -token-file={tmp_path}/token")
         assert node.get("/v1/acl/tokens", token=planted["SecretID"]).status == 403
+
+
+def test_one_server_seals_its_secret_beside_the_former_release_which_never_takes_the_sealed_form(tmp_path, former):
+    service, file = KeyService(tmp_path / "service"), tmp_path / "cluster_secret"
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
+        n1, n2, n3 = cluster
+        settings = json.loads(n1.config_file.read_text())
+        file.write_text(settings.pop("cluster_secret"))
+        settings["cluster_secret_file"] = str(file)
+        n1.config_file.write_text(json.dumps(settings))
+        n3.prefix = prefix(former)
+        cluster.start_ready()
+        lead(cluster, n3)
+
+        n1.config_file.write_text(json.dumps({**settings, "cluster_secret_seal": service.commands}))
+        cli(n1, f"secret seal -no-reload -config-file={n1.config_file}")
+        service.before("open", DOWN)
+        assert "Not in force: cluster_secret" in cli(n1, "reload")
+        assert level(n2) == FORMER_LEVEL
+        for asked, program in ((n2, CURRENT), (n3, former)):
+            assert "SecretNotOpened: n1 could not open" in cli(asked, "connect ca doctor", code=1, program=program)
+        service.before("open", "")
+        cluster.stop(n1)
+        cluster.restart(n1)
+        cluster.wait_ready()
+
+        n1.config_file.write_text(json.dumps(settings))
+        assert "cluster_secret_file: not base64" in cli(n1, f"validate {n1.config_file}", code=1, program=former)

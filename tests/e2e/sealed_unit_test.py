@@ -1,0 +1,96 @@
+"""guides/sealed-secret.md, typed on one host with systemd: OpenBao's own program in the real sandbox of the unit."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.e2e.production_test import install_wheel, require_python_of_the_system
+from tests.testkit.judges.leaks import files_in, leaks
+from tests.testkit.manual import all_compared, blocks, compare
+from tests.testkit.processes import hosts
+from tests.testkit.processes.cluster import keygen, wait_for
+from tests.testkit.programs.openbao import ROOT_TOKEN, binary
+from tests.testkit.programs.transit import GUIDE, script
+
+pytestmark = [pytest.mark.timeout(600), pytest.mark.slow, pytest.mark.program]
+
+ADDRESS = "127.0.0.1:18200"  # in the network of the host
+SECRET, AGENT = "/etc/caserver/cluster_secret", "/etc/caserver/conf.d/agent.hcl"
+HIDDEN = "/tmp/token"  # noqa: S108 - the user caserver can read it, but the unit has another /tmp
+BAO = f"BAO_ADDR=http://{ADDRESS} BAO_TOKEN={ROOT_TOKEN} bao"
+HIDE, SHOW = f"ln -sf {HIDDEN} /run/bao/token", f"cp --remove-destination {HIDDEN} /run/bao/token"
+
+
+@pytest.fixture
+def host(tmp_path):
+    if (reason := hosts.unavailable()) is not None:
+        pytest.skip(reason)
+    require_python_of_the_system()
+    with hosts.booted(tmp_path / "hosts", ("ca1",)) as site:
+        install_wheel(site, tmp_path / "source")
+        host = site["ca1"]
+        shutil.copy(binary(), host.path("/usr/local/bin/bao"))
+        host.path("/usr/local/bin/transit").write_text(script(f"http://{ADDRESS}", "/run/bao/token"))
+        server = f"bao server -dev -dev-no-store-token -dev-root-token-id={ROOT_TOKEN} -dev-listen-address={ADDRESS}"
+        host.run(f"chmod 755 /usr/local/bin/{{bao,transit}}; {server} > /run/bao.log 2>&1 &")
+        wait_for("OpenBao", lambda: "Root Token:" in host.path("/run/bao.log").read_text() or None)
+        host.run(f"{BAO} secrets enable transit; {BAO} write -f transit/keys/caserver")
+        host.run(f"mkdir -p /run/bao /media/safe; echo {ROOT_TOKEN} > {HIDDEN}; {SHOW}")
+        yield host
+
+
+def typed(host, *steps):
+    for step in steps:
+        command = re.sub(r"ca1=.*", f"ca1={host.address}", step).replace("install ca1", "install cluster/ca1")
+        compare(step, host.run(command))
+
+
+def refusal(host, command):
+    done = host.attempt(command)
+    assert done.returncode == 1, done.stdout
+    return done.stdout
+
+
+def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
+    ((init, install),) = blocks(f"{GUIDE}#start-a-new-cluster")
+    on_server, in_folder = blocks(f"{GUIDE}#seal-a-running-cluster")
+    ((doctor,),), ((unseal,),) = blocks(f"{GUIDE}#check"), blocks(f"{GUIDE}#the-way-back")
+    typed(host, init)
+
+    host.run(HIDE)
+    assert re.search("keeps trying: .*/run/bao/token: No such file", refusal(host, "caserver install cluster/ca1"))
+    assert "the server has not started" in refusal(host, unseal)
+    host.run(SHOW)
+    typed(host, install)
+    assert host.run("systemctl show -p MemorySwapMax --value caserver").strip() == "0"
+    pid = host.run(". cluster/admin.env; systemctl show -p MainPID caserver")
+
+    host.run(f"{HIDE}; caserver reload")
+    compare(doctor, refusal(host, doctor))
+    host.run(SHOW)
+
+    typed(host, *blocks(f"{GUIDE}#keep-a-way-to-the-backups")[0], unseal)
+    secret = host.path(SECRET).read_text()
+    assert host.path("/media/safe/cluster/ca1/cluster_secret").read_text() == secret
+    assert re.search("WARN .* SecretNotSealed: ca1", host.run("caserver reload; caserver doctor"))
+    host.run(f"caserver secret unseal -dir=cluster; sed -i '/^cluster_secret_seal/,/^}}/d' {AGENT} cluster/*/agent.hcl")
+    assert "SecretNot" not in host.run("systemctl reload caserver; caserver reload; caserver doctor")
+
+    typed(host, *on_server[:2])
+    host.run(HIDE)
+    assert "is as before, because the server could not open" in refusal(host, on_server[2])
+    assert host.path(SECRET).read_text() == secret
+    host.run(SHOW)
+    typed(host, on_server[2], *in_folder)
+
+    new = keygen()
+    host.run(HIDE)
+    assert "is as before: the server could not open" in refusal(host, f"echo {new} | caserver secret set -round=1")
+    host.run(f"{SHOW}; echo {new} | caserver secret set -round=1")
+
+    assert host.run("systemctl show -p MainPID caserver") == pid
+    host.run("systemctl restart caserver; caserver cert web; journalctl > /var/log/caserver/journal")
+    places = ("/etc/caserver", "/run/caserver-secret", "/var/lib/caserver", "/var/log/caserver", "/root/cluster")
+    assert leaks(files_in(*map(host.path, places)), secret.strip(), new) == []
+    all_compared("guides/sealed-secret.md")
