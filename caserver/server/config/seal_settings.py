@@ -23,10 +23,13 @@ _NO_FILE = re.compile(rf"{sources.PREFIX}\w+|flag|-hcl( \(number \d+\))?")
 
 
 def read_sealing(reader: ConfigReader, given: Mapping[str, object], data_dir: Path | None) -> Sealing | None:
-    """Read the table; None if there is none."""
-    if BLOCK not in reader.settings.values:
-        return None
+    """Read the table; None if it names no command."""
     fields = reader.section(BLOCK, given)
+    timeout = fields.duration("timeout", TIMEOUT, low=0.1, high=300.0)
+    check_interval = fields.duration("check_interval", CHECK_INTERVAL, low=1.0)
+    if not any(map(fields.has, COMMANDS)):
+        reader.done(fields)
+        return None
     origins = {key: re.sub(r":\d+$", "", reader.settings.origins.get((BLOCK, key), "")) for key in COMMANDS}
     for key, origin in origins.items():
         if _NO_FILE.fullmatch(origin):
@@ -34,8 +37,8 @@ def read_sealing(reader: ConfigReader, given: Mapping[str, object], data_dir: Pa
     sealing = Sealing(
         seal_with=_command(reader, fields, "seal_with"),
         open_with=_command(reader, fields, "open_with"),
-        timeout=fields.duration("timeout", TIMEOUT, low=0.1, high=300.0),
-        check_interval=fields.duration("check_interval", CHECK_INTERVAL, low=1.0),
+        timeout=timeout,
+        check_interval=check_interval,
         sources=tuple(dict.fromkeys(Path(each).absolute() for each in origins.values())),
         data_dir=data_dir,
     )
