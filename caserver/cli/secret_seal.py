@@ -154,7 +154,7 @@ COMMANDS = (
     Command(
         words="secret seal",
         usage="[options]",
-        description="Seal the cluster secret of an installed server, as root, with the commands in its setting "
+        description="Store the cluster secret sealed by a key service. Run it as root on a server that has the setting "
         f"cluster_secret_seal. The command checks that the result opens, replaces {places.SECRET}, and reloads the server. If "
         "the server cannot open it, the command restores the file. A secret that is sealed already is sealed anew.",
         example="caserver secret seal\n      $ caserver secret seal -dir=cluster",
@@ -164,8 +164,8 @@ COMMANDS = (
     Command(
         words="secret unseal",
         usage="[options]",
-        description=f"Write the plain cluster secret into {places.SECRET} again, as root, and reload the server. Anybody who "
-        "gets that disk then has the keys of the CA. Afterwards, remove the setting cluster_secret_seal.",
+        description=f"Store the plain cluster secret again. Run it as root: it replaces {places.SECRET}, and reloads "
+        "the server. Anybody who gets that disk then has the keys of the CA. Afterwards, remove the setting cluster_secret_seal.",
         example="caserver secret unseal",
         flags=_FLAGS,
         run=partial(_convert, seals=False),

@@ -78,6 +78,9 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     assert "SecretNot" not in host.run("systemctl reload caserver; caserver reload; caserver doctor")
 
     typed(host, *on_server[:2])
+    host.run("mount --bind -o ro /etc/caserver /etc/caserver")
+    assert "Read-only file system" in refusal(host, on_server[2])
+    host.run("umount /etc/caserver")
     host.run(HIDE)
     assert "is as before, because the server could not open" in refusal(host, on_server[2])
     assert host.path(SECRET).read_text() == secret

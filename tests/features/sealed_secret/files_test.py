@@ -17,7 +17,7 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.file_names import MARKER_FILE
-from tests.contract.cli.install_test import SECRET, System
+from tests.contract.cli.install_test import AGENT, SECRET, System
 from tests.testkit.doubles.key_service import DOWN
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import agent_command, keygen
@@ -132,12 +132,13 @@ def test_only_a_file_may_name_a_command(out, sources):
     [
         ("agent.hcl", lambda text: text.replace("cluster_secret_seal", "telemetry"), "no command that opens it"),
         ("agent.hcl", lambda text: text.replace("open_with", "# open_with"), "open_with: missing"),
+        ("agent.hcl", lambda text: text.replace("_with", "_wiht"), "seal_wiht: .*did you mean"),
         ("agent.hcl", lambda text: text.replace("cluster_secret_file", "#"), "there is no secret to seal"),
         ("cluster_secret", lambda text: text[:-3], "the sealed secret is damaged"),
         ("cluster_secret", lambda text: text[:20], "the sealed secret is damaged"),
         ("cluster_secret", lambda text: text + text[:24] + "AAAA", "the same secret is listed twice"),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_incomplete_settings_are_refused(out, name, edit, says):
     (out / "ca1" / name).write_text(edit((out / "ca1" / name).read_text()))
@@ -267,6 +268,22 @@ def test_install_from_the_plain_folder_does_not_undo_the_sealing(plain, service,
     system.server(plain / "ca1")
 
     assert not leaks(files_in(system.root), *secrets)
+
+
+def test_only_systemd_creds_gets_the_tpm_and_the_drop_in_goes_with_the_commands(out, tmp_path):
+    system = System(tmp_path / "machine")
+    system.names["group"].add("tss")
+    system.server(out / "ca1")
+    settings, installed = system.root / AGENT, system.root / "etc/caserver"
+    assert "PrivateDevices" not in (system.root / DROP_IN).read_text()
+
+    settings.write_text(settings.read_text().replace('open_with = "', 'open_with = "systemd-creds '))
+    system.server(installed)
+    assert "PrivateDevices=no" in (system.root / DROP_IN).read_text()
+
+    settings.write_text(settings.read_text().replace("cluster_secret_seal", "telemetry"))
+    system.server(installed)
+    assert not (system.root / DROP_IN).exists()
 
 
 def test_json_names_files_and_keys(plain, capsys):
