@@ -25,6 +25,7 @@ from caserver.server.operations.login import (
     UpdateHost,
 )
 from caserver.server.state.stored.acl import new_id
+from caserver.server.state.stored.level_numbers import NAMES_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 from tests.sim.service_tokens import Grant, ServiceToken
 from tests.testkit.builders import jwts
@@ -131,6 +132,8 @@ class LoginClients:
 
     async def join_group(self, life: Life) -> None:
         """Join with a new key and a join token for several hosts, which not even a restore refills."""
+        if life.state.level < NAMES_LEVEL:  # the API refuses such a join token
+            return
         chance = self.tokens.clients.chance
         if not self.groups or chance.random() < 0.15:
             secret = self._id()
