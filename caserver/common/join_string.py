@@ -2,6 +2,10 @@
 
 ``caserver-join-1/SERVER,.../FINGERPRINT,.../SERVICE,.../HOST/EXPIRY/SECRET/CHECKSUM``
 
+A machine string has no secret, because the machine proves itself with a JWT of its platform:
+
+``caserver-machine-1/SERVER,.../FINGERPRINT,.../AUTH-METHOD/CHECKSUM``
+
 The word ``only`` before the servers keeps the host from learning others.
 """
 
@@ -18,6 +22,7 @@ NEW_ONE = "create another one with `caserver acl join-token create`"
 _ONLY = "only,"
 _SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):([0-9]{1,5})")
 _FIELDS = re.compile(rf"({_ONLY})?([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")
+_MACHINE_FIELDS = re.compile(rf"({_ONLY})?([^/]+)/([0-9a-f,]*)/([A-Za-z0-9_-]+)")
 
 
 class JoinString(Struct, frozen=True):
@@ -38,6 +43,28 @@ class JoinString(Struct, frozen=True):
         return checked_word("join", f"{only}{lists}/{self.host}/{self.expires_at}/{self.secret.reveal()}")
 
 
+class MachineString(Struct, frozen=True):
+    """The way to a cluster, for any number of machines that join with a JWT."""
+
+    servers: tuple[str, ...]  # these two and ``fixed`` are as in ``JoinString``
+    fingerprints: tuple[str, ...]
+    auth_method: str
+    fixed: bool = False
+
+    @property
+    def host(self) -> str:
+        """A name for the string, by which a host remembers that it has applied it."""
+        return f"machine-{self.reveal().rpartition('/')[2]}"
+
+    def reveal(self) -> str:
+        """Return the string, as for a ``JoinString``."""
+        lists = "/".join(map(",".join, (self.servers, self.fingerprints)))
+        return checked_word("machine", f"{_ONLY if self.fixed else ''}{lists}/{self.auth_method}")
+
+
+Invitation = JoinString | MachineString
+
+
 def is_server(text: str) -> bool:
     """Whether a text is a host with a port."""
     found = _SERVER.fullmatch(text)
@@ -49,3 +76,14 @@ def parse_join(text: str) -> JoinString:
     only, *lists, host, expires_at, secret = find_fields(text, "join", _FIELDS).groups()
     servers, fingerprints, services = (tuple(filter(None, each.split(","))) for each in lists)
     return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret), bool(only))
+
+
+def parse_invitation(text: str) -> Invitation:
+    """Return the join string or the machine string in a text; ValueError as for ``parse_join``."""
+    if "caserver-machine-" not in text:
+        return parse_join(text)
+    if "caserver-join-" in text:
+        raise ValueError("has a join string and a machine string")
+    only, *lists, auth_method = find_fields(text, "machine", _MACHINE_FIELDS).groups()
+    servers, fingerprints = (tuple(filter(None, each.split(","))) for each in lists)
+    return MachineString(servers, fingerprints, auth_method, bool(only))

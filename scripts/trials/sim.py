@@ -4,6 +4,7 @@
     scripts/sim --seeds 1-500 --nodes 5        many runs, until one violates an invariant
     scripts/sim --seeds 1-500 --members        add and remove servers, too; begin with 1, 3, 4 or 5 of them
     scripts/sim --seeds 1-500 --hsm            keep the CA key in an HSM, too, whose devices fail
+    scripts/sim --seeds 1-500 --machines       let machines join with JWTs, and bar them; also with --restores
     scripts/sim --seeds 1-50 --plant NAME      run with a bug of tests/sim/planted.py, until a run finds it
     scripts/sim --seed 17 --trace FILE         write every message, fault and log line of the run
     scripts/sim --seeds 1-20 --twice           run each seed twice and compare the traces
@@ -66,6 +67,7 @@ def parse(bugs: list[str]) -> argparse.Namespace:
     parser.add_argument("--restores", action="store_true", help="let clients save and restore snapshots, too")
     parser.add_argument("--members", action="store_true", help="let operators add and remove servers, too")
     parser.add_argument("--hsm", action="store_true", help="let operators keep the CA key in an HSM, too")
+    parser.add_argument("--machines", action="store_true", help="let machines join with JWTs, and bar them")
     parser.add_argument("--plant", choices=bugs, metavar="NAME", help=f"plant a bug: {'; '.join(bugs)}")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare")
     return parser.parse_args()
@@ -127,10 +129,10 @@ def main() -> int:
     from tests.sim.mesh.planted import PLANTED as IN_MESH  # noqa: PLC0415 - after fix_hashes
     from tests.sim.mesh.pods.planted import PLANTED as IN_PODS  # noqa: PLC0415 - after fix_hashes
     from tests.sim.mesh.post_quantum.planted import PLANTED as IN_MLDSA  # noqa: PLC0415 - after fix_hashes
-    from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES, PLANTED_IN_HSM  # noqa: PLC0415 - after fix_hashes
+    from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES, PLANTED_IN_HSM, PLANTED_IN_MACHINES  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
-    bugs = PLANTED | PLANTED_IN_CHANGES | PLANTED_IN_HSM
+    bugs = PLANTED | PLANTED_IN_CHANGES | PLANTED_IN_HSM | PLANTED_IN_MACHINES
     options = parse([*bugs, *IN_MESH, *IN_PODS, *IN_PARTNERS, *IN_MLDSA])
     options.pods |= options.plant in IN_PODS
     options.partners |= options.plant in IN_PARTNERS
@@ -149,9 +151,10 @@ def main() -> int:
                 nodes=options.nodes,
                 parts=bugs.get(options.plant),
                 keep_trace=options.trace is not None,
-                restores=options.restores,
+                restores=options.restores or options.plant in PLANTED_IN_MACHINES,
                 members=members,
                 hsm=options.hsm or options.plant in PLANTED_IN_HSM,
+                machines=options.machines or options.plant in PLANTED_IN_MACHINES,
             )
             for _ in range(2 if options.twice else 1)
         ]

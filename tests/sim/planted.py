@@ -20,6 +20,7 @@ from caserver.server.raft.storage.snapshot_file import Snapshot
 from caserver.server.state.log import Log
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.commands import Command, IssueLeaves
 from caserver.server.state.stored.model import CAState, PendingCleanup
@@ -155,6 +156,17 @@ class _DropsARoot(CAStateMachine):
     def dump(self) -> Iterator[bytes]:
         active = tuple(root for root in self.state.roots if root.active)
         return encode_state(replace(self.state, roots=active))
+
+
+class _ForgetsBars(CAStateMachine):
+    """Takes the bars from the snapshot of a restore."""
+
+    def apply(self, command: bytes) -> Result:
+        before, result = self.state, super().apply(command)
+        if self.state.restored_index != before.restored_index and self.state.removals:
+            bars = removals_of(before.restoring.state).bars
+            self.state = replace(self.state, removals=replace(self.state.removals, bars=bars))
+        return result
 
 
 class _SignsEarly:
@@ -302,6 +314,8 @@ PLANTED_IN_CHANGES: dict[str, Parts] = {
     "a listed server without a vote": Parts(change_engine=_lists_without_a_vote),
     "removal without a look at the others": Parts(change_engine=_removes_blindly),
 }
+
+PLANTED_IN_MACHINES: dict[str, Parts] = {"a restore that forgets bars": Parts(machine=_ForgetsBars)}
 
 PLANTED_IN_HSM: dict[str, Parts] = {
     "a cleanup that destroys the former key": Parts(change_life=_destroys_the_former_key),

@@ -35,6 +35,7 @@ from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
 from tests.sim.partner_clients import PartnerClients
 from tests.sim.service_logins import LoginClients
+from tests.sim.service_machines import MachineClients
 from tests.sim.service_tokens import TokenClients
 from tests.testkit.builders.company import Company
 from tests.testkit.doubles.fakes import SeededEntropy
@@ -104,6 +105,7 @@ class Clients:
     def __post_init__(self) -> None:
         self.tokens = TokenClients(self)
         self.logins = LoginClients(self.tokens)
+        self.machines: MachineClients | None = None
         self.partners = PartnerClients(self)
 
     def request_id(self) -> str:
@@ -147,6 +149,7 @@ class Clients:
             (self.lose_signer, 1),
             (self.new_root, 1),
             *((kind, weight if self.guarded else 0) for kind, weight in (*self.tokens.kinds, *self.logins.kinds)),
+            *(self.machines.kinds if self.machines and self.guarded else ()),
             *(self.partners.kinds if self.restores is not None else ()),
         )
         (kind,) = self.chance.choices([each for each, _ in kinds], weights=[weight for _, weight in kinds])

@@ -26,6 +26,7 @@ from typing import Any
 
 import pysyncobj.syncobj
 import structlog
+from msgspec import structs
 
 from caserver.common.environment import SystemClock
 from caserver.common.text.fields import Secret
@@ -33,6 +34,8 @@ from caserver.errors import CaserverError
 from caserver.server.authority.upkeep.cleanups import RETRY_MAX
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.raft.seam import bind_monotonic, install
+from caserver.server.state.machine.inheritance import is_inherited
+from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lifecycle import due
 from tests.sim.defects import named, traced
 from tests.sim.faults import Faults
@@ -44,6 +47,7 @@ from tests.sim.members import ListOperators
 from tests.sim.network import Wires
 from tests.sim.node import EPOCH, Life, Node, Parts, Setting, hash_of
 from tests.sim.server import SimServer
+from tests.sim.service_machines import MachineClients
 from tests.sim.witness import Violation, Witness
 from tests.sim.workload import Clients, GaveUp
 from tests.testkit.doubles.fakes import SeededEntropy
@@ -90,6 +94,7 @@ class Report:
     restores: bool = False
     members: bool = False
     hsm: bool = False
+    machines: bool = False
 
     @property
     def verdict(self) -> str:
@@ -101,6 +106,7 @@ class Report:
     @property
     def command(self) -> str:
         flags = " --restores" * self.restores + " --members" * self.members + " --hsm" * self.hsm
+        flags += " --machines" * self.machines
         return f"scripts/sim --seed {self.seed} --steps {self.steps} --nodes {self.nodes}{flags}"
 
 
@@ -156,6 +162,7 @@ class World:
         restores: bool = False,
         members: bool = False,
         hsm: bool = False,
+        has_machines: bool = False,
     ) -> None:
         self.seed, self.steps = seed, steps
         self.loop = VirtualLoop()
@@ -166,7 +173,7 @@ class World:
         machines: dict[str, Node] = {}  # also the scrapped ones
         self.witness = Witness(self.loop, machines, note=self.trace.note)
         wires.observers.append(self.witness.sent)
-        if self.chance.random() < GUARDED and not parts.acl.enabled:
+        if (self.chance.random() < GUARDED or has_machines) and not parts.acl.enabled:
             parts = replace(parts, acl=ACLSettings(enabled=True, default_allow=False, initial_management=MASTER))
         names = tuple(f"n{number}" for number in range(1, nodes + 1))
         self.hsm = Hsm(self.witness, random.Random(hash_of(seed, "hsm")), note=self.trace.note) if hsm else None
@@ -194,7 +201,7 @@ class World:
         self.witness.lists.may_change = members
         releases = random.Random(hash_of(seed, "releases"))
         starts_in_hsm = self.hsm is not None and self.hsm.is_first_provider
-        if not starts_in_hsm and (not (members or hsm) or releases.random() > UPGRADED):
+        if not starts_in_hsm and (not (members or hsm or has_machines) or releases.random() > UPGRADED):
             for node in self.nodes.values():
                 node.former_lives = releases.choice((0, 0, 1))
         fleet = Fleet(self.setting, self.nodes, machines, random.Random(hash_of(seed, "fleet"))) if members else None
@@ -203,6 +210,7 @@ class World:
         entropy = SeededEntropy(hash_of(seed, "clients"))
         self.clients = Clients(self.setting, self.chance, entropy, lambda: self.faults.clocks_set)
         self.clients.guarded = parts.acl.enabled
+        self.clients.machines = MachineClients(self.clients.tokens) if has_machines else None
         if restores:
             self.clients.restores = random.Random(hash_of(seed, "restores"))
         self.operators = None if fleet is None else ListOperators(fleet, self.faults, self.clients)
@@ -235,6 +243,7 @@ class World:
             restores=self.clients.restores is not None,
             members=self.operators is not None,
             hsm=self.hsm is not None,
+            machines=self.clients.machines is not None,
             violation=None if violation is None else str(violation),
             traceback="" if violation is None else violation.traceback,
             step=self.step,
@@ -374,8 +383,13 @@ class World:
     def _is_maintained(self) -> bool:
         """Whether all due maintenance is done: roots pruned, leaves expired, providers retired."""
         leading = [life for life in self.faults.lives if life.log.leadership.is_leader]
+
+        def is_idle(state: CAState, now: int) -> bool:
+            own = tuple(each for each in state.cleanups if not is_inherited(state, each))  # the others need an operator
+            return due(structs.replace(state, cleanups=own), now) is None
+
         return bool(leading) and all(
-            due(life.state, int(life.node.clock.now().timestamp()) - 5) is None for life in leading
+            is_idle(life.state, int(life.node.clock.now().timestamp()) - 5) for life in leading
         )
 
     def _has_converged(self) -> bool:
@@ -440,11 +454,13 @@ def simulate(
     restores: bool = False,
     members: bool = False,
     hsm: bool = False,
+    machines: bool = False,
 ) -> Report:
     """Run one simulation.
 
     ``parts`` replaces parts of every server, ``restores`` lets clients restore snapshots, ``members`` lets operators
-    add and remove servers, and ``hsm`` lets them keep the CA key in an HSM.
+    add and remove servers, and ``hsm`` lets them keep the CA key in an HSM. With ``machines``, most clients are
+    machines that join with JWTs.
     """
     nodes = nodes or (FIRST_SERVERS[seed % len(FIRST_SERVERS)] if members else 3)
     world = World(
@@ -456,6 +472,7 @@ def simulate(
         restores=restores,
         members=members,
         hsm=hsm,
+        has_machines=machines,
     )
     with _quiet(world):
         return world.run()

@@ -205,10 +205,22 @@ def _found(claims: Mapping[str, object], mappings: Mapping[str, str]) -> Iterato
     """Yield path, name and value of the mapped claims that are there."""
     for path, name in mappings.items():
         value: object = claims
-        for part in path.split("/")[1:] if path.startswith("/") else [path]:
-            value = _member(value, part.replace("~1", "/").replace("~0", "~") if path.startswith("/") else part)
+        for part in parts_of(path):
+            value = _member(value, part)
         if value is not None:
             yield path, name, value
+
+
+def parts_of(path: str) -> list[str]:
+    """Return the names on the way to a claim, which is given by its name or by a path such as ``/a/b``."""
+    if not path.startswith("/"):
+        return [path]
+    return [each.replace("~1", "/").replace("~0", "~") for each in path.split("/")[1:]]
+
+
+def claim_text(claims: Mapping[str, object], path: str) -> str:
+    """Return one claim; empty if it is missing, and NotVerified if it has no text."""
+    return "".join(_text(value, path) for _, _, value in _found(claims, {path: ""}))
 
 
 def _member(value: object, name: str) -> object:

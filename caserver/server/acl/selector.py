@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -56,6 +56,11 @@ def parse_selector(text: str) -> Selector:
         raise ValueError(f"it has more than {SELECTOR_MAX} characters")
     parser = _Parser(text)
     return Selector(condition=parser.whole(), names=frozenset(parser.names), tests_presence=parser.tests_presence)
+
+
+def requires_one_of(text: str, names: Collection[str]) -> bool:
+    """Return whether a valid selector is false unless one of these claims, such as ``value.project``, equals a given text."""
+    return bool(text.strip()) and _ForStranger(text, names).whole()(Values({}, {})) is False
 
 
 class _Word(NamedTuple):
@@ -161,6 +166,22 @@ class _Parser:
             raise ValueError(f'"{given}" is not a claim; names begin with {VALUE} or {LIST}')
         self.names.add(given)
         return given
+
+
+class _ForStranger(_Parser):
+    """Reads a selector for a JWT in which the claims ``names`` equal no given text. All other tests may go either way."""
+
+    def __init__(self, text: str, names: Collection[str]) -> None:
+        super().__init__(text)
+        self._foreign = names
+
+    def _membership(self, whole: str, part: str) -> _Condition:
+        return lambda _: None  # a stranger can choose a name that contains the given one
+
+    def _test(self, name: str) -> _Condition:
+        result = {"==": False, "!=": True}.get(self._words[0].text) if name in self._foreign else None
+        super()._test(name)
+        return lambda _: result
 
 
 def _split(text: str) -> list[_Word]:

@@ -85,7 +85,8 @@ from caserver.server.state.stored.commands import (
     SetTrial,
 )
 from caserver.server.state.stored.federation import Partner
-from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host
+from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host, Principal
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed
 
@@ -108,6 +109,7 @@ class _Topic(Enum):
     AUTH_METHOD = auto()
     BINDING_RULE = auto()
     HOST = auto()
+    BAR = auto()
     SERVICE = auto()
     PARTNER = auto()
 
@@ -124,7 +126,8 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((SetPolicy, DeletePolicy), _Topic.POLICY),
     **dict.fromkeys((SetAuthMethod, DeleteAuthMethod), _Topic.AUTH_METHOD),
     **dict.fromkeys((SetBindingRule, DeleteBindingRule), _Topic.BINDING_RULE),
-    **dict.fromkeys((SetHost, DeleteHost), _Topic.HOST),
+    **dict.fromkeys((SetHost, DeleteHost, DismissHost, MarkDeparture), _Topic.HOST),
+    Readmit: _Topic.BAR,
     **dict.fromkeys((SetDenied, SetServiceGrant, SetKeyGrant), _Topic.SERVICE),
     **dict.fromkeys((AddPartner, SetPartnerServices, RemovePartner, RefreshPartner), _Topic.PARTNER),
 }
@@ -175,7 +178,7 @@ def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: Sec
 
 
 def _subject(command: Command) -> dict[str, Any]:
-    if isinstance(command, LoginCommand):
+    if isinstance(command, LoginCommand | Readmit):
         return _login_subject(command)
     if isinstance(command, PartnerCommand | RefreshPartner):
         return {"partner": command.trust_domain}
@@ -207,7 +210,8 @@ def _ca_subject(command: Command) -> dict[str, Any]:
         case PruneRoots(root_ids=root_ids, request_id=request_id) if request_id:
             return {"withdrawn": root_ids}
         case BeginRevocation(stolen=stolen, root_ids=root_ids):
-            return {"revoked": str(stolen), "roots": root_ids}
+            barred = {"barred": _principal(stolen.login)} if stolen.bars_login and stolen.login else {}
+            return {"revoked": str(stolen), "roots": root_ids, **barred}
         case AbortChange(reason=reason):
             return {"reason": reason}
         case EndCleanup(root_id=root_id, epoch=epoch):
@@ -238,6 +242,8 @@ def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState) -> Mapp
             return _without_indexes(acl.binding_rules.get(subject["binding_rule"]))
         case _Topic.HOST:
             return _host(acl.host(subject["host"]))
+        case _Topic.BAR:  # the subject of the line says all
+            return {}
         case _Topic.SERVICE:
             return _service(state, subject["service"])
         case _Topic.PARTNER:
@@ -272,7 +278,7 @@ def _token(token: Token | None) -> Mapping[str, object]:
     }
 
 
-def _login_subject(command: LoginCommand) -> dict[str, Any]:
+def _login_subject(command: LoginCommand | Readmit) -> dict[str, Any]:
     match command:
         case SetAuthMethod(method=AuthMethod(name=name)) | DeleteAuthMethod(name=name):
             return {"auth_method": name}
@@ -280,8 +286,15 @@ def _login_subject(command: LoginCommand) -> dict[str, Any]:
             return {"binding_rule": rule_id}
         case SetHost(host=Host(id=host_id), token=Token(accessor_id=accessor_id)):
             return {"host": host_id, "token": accessor_id}
-        case SetHost(host=Host(id=host_id)) | DeleteHost(host_id=host_id):
+        case (
+            SetHost(host=Host(id=host_id))
+            | DeleteHost(host_id=host_id)
+            | DismissHost(host_id=host_id)
+            | MarkDeparture(host_id=host_id)
+        ):
             return {"host": host_id}
+        case Readmit(principal=principal):
+            return {"unbarred": _principal(principal)}
         case _:
             assert_never(command)
 
@@ -301,9 +314,14 @@ def _without_indexes(item: AuthMethod | BindingRule | None) -> Mapping[str, obje
 def _host(host: Host | None) -> Mapping[str, object]:
     if host is None:
         return {}
-    optional = {name: value for name in ("name", "uses", "joined_with") if (value := getattr(host, name))}
+    optional = {name: value for name in ("name", "uses", "joined_with", "kept_until") if (value := getattr(host, name))}
     optional["names"] = _names(host.claims or ())
+    optional["machine"] = _principal(host.principal) if host.principal else None
     return {"services": host.services, "joined": host.expires_at is None, **optional}
+
+
+def _principal(principal: Principal) -> Mapping[str, object]:
+    return structs.asdict(principal)
 
 
 def _partner(partner: Partner | None) -> Mapping[str, object]:

@@ -97,7 +97,8 @@ def _with_settings(summary: Summary | None, operation: str, settings: list[str])
 
 def _is_login(operation: str, fields: Mapping[str, object], changed: object) -> bool:
     """Return whether a token came or went by a login or logout: services do that all the time."""
-    return (operation == "SetHost" and "token" in fields) or (isinstance(changed, Mapping) and "login" in changed)
+    is_of_host = operation == "MarkDeparture" or (operation == "SetHost" and "token" in fields)
+    return is_of_host or (isinstance(changed, Mapping) and "login" in changed)
 
 
 def _words(operation: str) -> str:

@@ -15,7 +15,9 @@ from caserver.server.audit.changes import ROUTINE
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored import commands as c
 from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, Stolen
+from caserver.server.state.views.hosts import bar_title
 
 # {it} is the name of the object. {saved} is "created" or "changed".
 _WORDS: Mapping[type[c.Command], str] = {
@@ -60,6 +62,9 @@ _WORDS: Mapping[type[c.Command], str] = {
     c.DeleteBindingRule: "deleted a binding rule of auth method {it}",
     c.SetHost: "{saved} {it}",
     c.DeleteHost: "deleted {it}",
+    DismissHost: "deleted {it}, whose machine may join again",
+    MarkDeparture: "shut down {it}",
+    Readmit: "readmitted {it}",
 }
 require_rows(
     "the summaries of changes",
@@ -146,7 +151,9 @@ def _acl_name(command: c.Command, state: CAState) -> str:
             return _host(state.acl.host(stolen.id)) or f"host {stolen.name or stolen.id}"
         case c.BeginRevocation(stolen=stolen):
             return f"token {_token(state, stolen.id) or stolen.id}"
-        case c.SetHost() | c.DeleteHost():
+        case Readmit(principal=principal):
+            return _quoted(bar_title(state, principal))
+        case c.SetHost() | c.DeleteHost() | DismissHost() | MarkDeparture():
             return _host(state.acl.host(command.host.id if isinstance(command, c.SetHost) else command.host_id))
         case c.SetToken() | c.DeleteToken():
             return _token(state, command.token.accessor_id if isinstance(command, c.SetToken) else command.accessor_id)

@@ -27,6 +27,7 @@ from caserver.server.audit.recent import RecentEvents
 from caserver.server.audit.trail import Trail
 from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.access.hosts import Hosts
+from caserver.server.authority.access.jwt_check import JWTCheck
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.access.limits import size_problems
 from caserver.server.authority.access.logins import Logins
@@ -38,6 +39,7 @@ from caserver.server.authority.federation.endpoints import Download, over_networ
 from caserver.server.authority.grants.claims import Omissions
 from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.leaves.checks import Checker
+from caserver.server.authority.machines.presence import Presence
 from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.server.authority.writes import Write
@@ -189,7 +191,7 @@ def assemble(
         workers=workers,
     )
     key_sets = KeySets(log, clock=clock)
-    logins = Logins(log, gate=gate, hasher=hasher, writes=writes, key_sets=key_sets)
+    jwt_check = JWTCheck(log, gate=gate, key_sets=key_sets)
     receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy, may_sign=gate.may_sign)
     reach = KeyReach(
         log,
@@ -223,7 +225,7 @@ def assemble(
         backups_of=lambda server: _backups_of(server, log, schedule, leader),
         download=download,
     )
-    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard)
+    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard, jwts=jwt_check)
     cluster_servers = ClusterServers(
         log,
         raft=raft,
@@ -247,8 +249,9 @@ def assemble(
         write_handlers={
             **authority.write_handlers,
             **tokens.write_handlers,
-            **logins.write_handlers,
+            **Logins(log, gate=gate, hasher=hasher, writes=writes, jwts=jwt_check).write_handlers,
             **hosts.write_handlers,
+            **Presence(gate=gate, writes=writes, guard=authority.clock_guard).write_handlers,
             **cluster_servers.write_handlers,
         },
         begin_write=partial(Write, log=audited_log, gate=gate, clock=clock),

@@ -10,6 +10,7 @@ from caserver.server.operations.acl import TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
 from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Writes, operation
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
 
 
@@ -105,6 +106,8 @@ class Join(Request[TokenWritten], frozen=True):
     join_token: Secret | None  # needed until the host has joined
     accessor_id: str
     secret: Secret
+    auth_method: str | UnsetType = UNSET  # with ``bearer`` in place of the join token; level 4
+    bearer: Secret | UnsetType = UNSET
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
@@ -120,6 +123,19 @@ class UpdateHost(Request[HostWritten], frozen=True):
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemoveHost(Request[Removed], frozen=True):
-    """Delete a host, if it exists, with its tokens."""
+    """Delete a host, if it exists, with its tokens. If it has joined with a JWT, bar its machine."""
 
     host_id: str
+    may_rejoin: bool | UnsetType = UNSET  # without the bar; level 4
+
+
+@operation(None, ACL_TIMEOUT, writes=Writes.ONCE, level=MACHINES_LEVEL)  # of the caller's own host
+class Depart(Request[Removed], frozen=True):
+    """Note that the caller's machine shuts down."""
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=MACHINES_LEVEL)
+class EndBar(Request[Removed], frozen=True):
+    """Readmit a barred machine or subject."""
+
+    bar_id: str

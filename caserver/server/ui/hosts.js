@@ -40,10 +40,10 @@ export function drawHosts() {
 }
 
 function row(host) {
-  const { ID, Name, Description, LastContact, LastProofTime, Machines = [] } = host;
+  const { ID, Name, Description, LastContact, LastProofTime, Principal, Machines = [] } = host;
   const [latest] = Machines, isShared = Machines.length > 1, contact = LastContact ?? LastProofTime;
   const facts = [!isShared && latest?.Address, latest?.Release && `release ${latest.Release}`,
-    latest?.Label && latest.Label !== Name && `calls itself ${latest.Label}`];
+    latest?.Label && latest.Label !== Name && `calls itself ${latest.Label}`, Principal && 'joined with a JWT'];
   return h('tr', null,
     h('th', { scope: 'row', title: ID }, Name || Description || ID.split('-')[0], h('small', null, facts.filter(Boolean).join(', '))),
     h('td', null, isShared && h('p', { class: 'warn' }, `One key is used on ${Machines.map(({ Address }) => Address).join(', ')}.`),

@@ -37,7 +37,8 @@ from caserver.server.state.stored.commands import (
     SetPolicy,
     SetToken,
 )
-from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host, JWTConfig
+from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host, JWTConfig, Principal
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
 
 NOW = 1_800_000_000
 ACCESSORS = ("a1", "a2", "a3")
@@ -141,6 +142,9 @@ COMMANDS: tuple[st.SearchStrategy[ACLCommand], ...] = (  # one for each type
     st.builds(DeleteBindingRule, _request_ids, _instants, st.just("b1")),
     st.builds(SetHost, _request_ids, _instants, hosts, _hashes, _expected, st.none() | tokens),
     st.builds(DeleteHost, _request_ids, _instants, _host_ids),
+    st.builds(DismissHost, _request_ids, _instants, _host_ids),
+    st.builds(MarkDeparture, _request_ids, _instants, _host_ids, _instants),
+    st.builds(Readmit, _request_ids, _instants, st.builds(Principal, _texts, _texts, _host_ids)),
 )
 
 
@@ -183,8 +187,10 @@ def check_derived(acl):
         subject = (HOST_METHOD, each.id) if isinstance(each, Host) else (each.auth_method.lower(), each.subject)
         if subject[0]:
             subjects.setdefault(subject, set()).add(key)
-        if each.expires_at is not None:
-            expiring.setdefault(each.expires_at, set()).add(key)
+        if (end := getattr(each, "kept_until", None) or each.expires_at) is not None:
+            expiring.setdefault(end, set()).add(key)
+    machines = [(each.principal, {key}) for key, each in acl.hosts.items() if each.principal]
+    assert sorted((name, set(group)) for name, group in acl.lookup.principals.items()) == sorted(machines)
     assert {name: set(group) for name, group in acl.lookup.subjects.items()} == subjects
     assert {at: set(group) for at, group in acl.lookup.expiring.items()} == expiring
     assert acl.next_expiry == min(expiring, default=None)

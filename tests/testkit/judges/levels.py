@@ -35,6 +35,9 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
+from caserver.server.state.stored.login import Host, Principal
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
 from caserver.server.state.stored.results import Refused
 from tests.testkit.builders import acl_states, partner_states, states
@@ -149,7 +152,28 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
     chance = random.Random(f"{at} {name} {len(earlier)}")  # Hypothesis would prefer the first case
     if chance.randrange(6) == 0:
         return [partner_states.fitting(state, name, at, chance)]
+    if state.level >= MACHINES_LEVEL and chance.randrange(10) == 0:
+        return _machine_commands(state, name, at, chance)
     return _ca_commands(data, state, earlier, name, at, chance)
+
+
+def _machine_commands(state, name, at, chance):
+    """Return a join by JWT or a login, and one of the ways in which that ends."""
+    machine = Principal("", "machine", chance.choice("ab"))
+    host = Host(f"m {name}", "", ("web",), name.encode(), at, None, name=machine.value, principal=machine)
+    known = state.acl.host_of(machine) or host
+    login = acl_states.token(f"t {name}", expires_at=at + 60)
+    login = msgspec.structs.replace(login, auth_method="m1", subject=machine.value, subject_claim=machine.claim)
+    stolen = Stolen("token", login.accessor_id, login=machine, bars_login=True)
+    endings = [
+        commands.DeleteHost(name, at, known.id),
+        DismissHost(name, at, known.id),
+        MarkDeparture(name, at, known.id, at + states.DAY),
+        Readmit(name, at, machine),
+        commands.BeginRevocation(name, at, state.roots_index, stolen, ()),
+    ]
+    beginnings = [commands.SetToken(f"login {name}", at, login, 0), commands.SetHost(f"join {name}", at, host, b"", 0)]
+    return [*beginnings[: chance.choice((1, 2, 2))], chance.choice(endings)]
 
 
 def _ca_commands(data, state, earlier, name, at, chance):  # noqa: PLR0911 - one for each kind

@@ -11,7 +11,7 @@ from caserver.pki.granted_names import is_address
 from caserver.server.api.documents.ca import UUID, Count, Document, Duration, instant
 from caserver.server.api.documents.grants import WithNames
 from caserver.server.api.documents.holders import Straggler
-from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.views.contacts import machines
 
 
@@ -48,6 +48,40 @@ class Machine(Document, frozen=True):
     last_proof_time: datetime
 
 
+class PrincipalAnswer(Document, frozen=True):
+    """Machine or subject, as the JWTs of its platform name it."""
+
+    issuer: str
+    claim: str
+    value: str
+
+    @classmethod
+    def of(cls, principal: Principal) -> PrincipalAnswer:
+        """Build the document."""
+        return cls(principal.issuer, principal.claim, principal.value)
+
+
+class BarAnswer(Document, frozen=True, omit_defaults=True):
+    """Machine or subject whose JWTs are refused."""
+
+    id: str
+    name: Annotated[str, Meta(description="Of the host that the machine was; empty for the subject of a login.")]
+    principal: PrincipalAnswer
+    bar_time: datetime
+    readmit_time: Annotated[datetime | None, Meta(description="Only JWTs from before this time are still refused.")] = (
+        None
+    )
+
+
+class MachineStringAnswer(Document, frozen=True):
+    """What a machine needs to find and verify the servers, and to join with a JWT. It has no secret."""
+
+    auth_method: str
+    join: Annotated[str, Meta(description="The machine string.")]
+    server_names: Annotated[tuple[str, ...], Meta(description="In the HTTPS certificates, if the servers issue them.")]
+    warnings: tuple[str, ...]
+
+
 class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     """Host that gets tokens for its services."""
 
@@ -68,6 +102,10 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     last_proof_time: Annotated[datetime | None, Meta(description="When the host last renewed its token.")] = None
     uses: Annotated[Count, Meta(description="Hosts that can still join, if the join token is for several.")] = 0
     joined_with: Annotated[str, Meta(description="ID of the join token for several hosts that this one has used.")] = ""
+    principal: Annotated[PrincipalAnswer | None, Meta(description="Its machine, if it has joined with a JWT.")] = None
+    kept_until: Annotated[datetime | None, Meta(description="It has shut down, and ends then unless it returns.")] = (
+        None
+    )
     machines: Annotated[tuple[Machine, ...], Meta(description="The latest first; several mean a copied key.")] = ()
     create_index: Count
     modify_index: Count
@@ -99,6 +137,8 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
             last_proof_time=instant(host.proved_at) if host.proved_at else None,
             uses=host.uses or 0,
             joined_with=host.joined_with or "",
+            principal=PrincipalAnswer.of(host.principal) if host.principal else None,
+            kept_until=instant(host.kept_until) if host.kept_until else None,
             machines=tuple(
                 Machine(each.address, each.label, each.release, instant(each.at)) for each in machines(host)
             ),
@@ -111,7 +151,7 @@ class HostsStatus(Document, frozen=True):
     """Numbers of hosts, and the first of them: failing ones, those at risk, with a shared key, silent, then by name."""
 
     time: Annotated[datetime, Meta(description="By the clock of this server.")]
-    joined: Count
+    joined: Annotated[Count, Meta(description="Without the hosts that have shut down.")]
     join_tokens: Count
     shared: Annotated[Count, Meta(description="Hosts whose key several machines use.")]
     silent: Annotated[Count, Meta(description="Hosts without a login for an hour.")]

@@ -122,6 +122,8 @@ class JoinRequest(Document, frozen=True):
 
     proof: Annotated[str, Meta(description="JWT, signed with the key of the host.")] = ""
     join_token: Annotated[str, Meta(description="Needed until the host has joined.")] = ""
+    auth_method: Annotated[str, Meta(description="With BearerToken, in place of JoinToken.")] = ""
+    bearer_token: Annotated[str, Meta(description="JWT of the platform, which names the machine.")] = ""
 
 
 def decode_auth_method(body: str) -> tuple[AuthMethod, str]:
@@ -137,7 +139,12 @@ def decode_auth_method(body: str) -> tuple[AuthMethod, str]:
         description=given.description,
         token_lifetime=seconds(given.max_token_ttl, heading),
         locality=given.token_locality,
-        config=replace(given.config, claim_mappings=texts, list_claim_mappings=lists),
+        config=replace(
+            given.config,
+            claim_mappings=texts,
+            list_claim_mappings=lists,
+            machine_claim=given.config.machine_claim or UNSET,
+        ),
     )
     return method, given.type
 

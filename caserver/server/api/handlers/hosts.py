@@ -23,7 +23,7 @@ from caserver.server.authority.grants.claims import sharing_warnings
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.server.state.stored.acl import new_id
-from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, NAMES_LEVEL
+from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, MACHINES_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.views.contacts import is_shared, is_silent, silence_doubt
 from caserver.server.state.views.levels import require_level
@@ -49,7 +49,7 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     await reached(node, answer.host.modify_index)
     document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
     warnings = _sharing(node, answer.host, given)
-    return json_reply(node, call, replace(document, server_names=_server_names(node), warnings=warnings))
+    return json_reply(node, call, replace(document, server_names=server_names(node), warnings=warnings))
 
 
 def _sharing(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
@@ -58,14 +58,18 @@ def _sharing(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
 
 
 def _join(node: NodeView, host: Host, secret: Secret) -> str:
-    config = node.settings()
     if not (servers := https_servers(node)):
         return ""
-    known = node.https_ca.fingerprints if config.auto_tls else ()
-    return JoinString(servers, known, host.services, host.id.partition("-")[0], host.expires_at or 0, secret).reveal()
+    short_id = host.id.partition("-")[0]
+    return JoinString(servers, ca_fingerprints(node), host.services, short_id, host.expires_at or 0, secret).reveal()
 
 
-def _server_names(node: NodeView) -> tuple[str, ...]:
+def ca_fingerprints(node: NodeView) -> tuple[str, ...]:
+    """Return the CAs of HTTPS for a new host; none if the servers have certificates of the operator."""
+    return node.https_ca.fingerprints if node.settings().auto_tls else ()
+
+
+def server_names(node: NodeView) -> tuple[str, ...]:
     """Return the names in the certificate of this server, and those that the other servers always have in theirs."""
     if not node.settings().auto_tls:
         return ()
@@ -106,7 +110,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     now, restored = epoch_seconds(node.clock), node.log.state.restored_index
     search, found = call.options.flags.get("search", "").lower(), []
     joined = shared = silent = missing = 0
-    for host in (each for each in acl.hosts.values() if each.expires_at is None):
+    for host in (each for each in acl.hosts.values() if each.is_present):
         has_clones, is_late = is_shared(host), is_silent(host, now)
         joined, shared, silent = joined + 1, shared + has_clones, silent + is_late
         missing += host.modify_index <= restored
@@ -118,7 +122,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     document = HostsStatus(
         time=instant(now),
         joined=joined,
-        join_tokens=len(acl.hosts) - joined,
+        join_tokens=sum(each.expires_at is not None for each in acl.hosts.values()),
         shared=shared,
         silent=silent,
         missing_since_restore=missing,
@@ -146,5 +150,9 @@ async def put_host(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_host(node: NodeView, call: Call) -> Reply:
-    """Delete a host with its tokens, or an unused join token."""
-    return await removed(node, call, RemoveHost(id_of(call.tail, "host ID")))
+    """Delete a host with its tokens, or an unused join token.
+
+    If the host has joined with a JWT, its machine is barred, unless the request has ``?rejoin``.
+    """
+    may_rejoin = call.options.flag("rejoin") and node.log.state.level >= MACHINES_LEVEL
+    return await removed(node, call, RemoveHost(id_of(call.tail, "host ID"), may_rejoin or UNSET))

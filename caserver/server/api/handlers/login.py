@@ -32,6 +32,8 @@ from caserver.server.operations.login import (
     UpdateBindingRule,
 )
 from caserver.server.state.stored.acl import new_id
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
+from caserver.server.state.views.levels import require_level
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _DECODING = "Bad request: Failed to decode request body: "
@@ -63,7 +65,10 @@ async def join(node: NodeView, call: Call) -> Reply:
     given = decode(call.text, JoinRequest, _DECODING)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     join_token = Secret(given.join_token) if given.join_token else None
-    return await written_token(node, call, Join(Secret(given.proof), join_token, accessor_id, secret), secret)
+    request = Join(Secret(given.proof), join_token, accessor_id, secret)
+    if given.bearer_token and node.log.state.level >= MACHINES_LEVEL:  # below it, no auth method lets machines join
+        request = replace(request, auth_method=given.auth_method, bearer=Secret(given.bearer_token))
+    return await written_token(node, call, request, secret)
 
 
 # Auth methods ---------------------------------------------------------------------------------------------------------
@@ -91,6 +96,8 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
     method, kind = decode_auth_method(call.text)
     if call.tail and method.name not in {"", call.tail}:
         raise InvalidRequest("Bad request: AuthMethod Name in URL and payload do not match")
+    if method.config.machine_claim:
+        require_level(node.log.state, node.log.leadership, MACHINES_LEVEL, "MachineClaim")
     request = PutAuthMethod(replace(method, name=method.name or call.tail), kind)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.method.modify_index)
@@ -98,7 +105,7 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:
-    """Delete an auth method, its binding rules, and all tokens from logins with this method."""
+    """Delete an auth method, its binding rules, and all tokens from logins with this method. Hosts stay."""
     return await removed(node, call, RemoveAuthMethod(id_of(call.tail, "auth method name", fold=False)))
 
 

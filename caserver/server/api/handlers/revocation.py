@@ -15,7 +15,9 @@ from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.api.documents.holders import Confirmed, DueSeconds, Moving, Straggler, Unable, Written
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.operations.ca import RevocationReport, Revoke
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.model import Stolen
+from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.reported import RevocationStep, takes_reports
 
 _ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
@@ -81,15 +83,16 @@ async def revoke(node: NodeView, call: Call) -> Reply:
     Begin with ``?host=``, ``?accessor-id=``, ``?service=`` or ``?all``. Without them, the request continues the latest
     revocation up to ``?step=``. A step waits until holders have followed the step before it. ``?delivered=`` for the
     last bundle needs a request without ``?step=``. The revocation is finished when ``RootIDs`` is empty.
+    With ``?accessor-id=``, ``?bar`` also refuses all JWTs of the subject that has got the token by a login.
     """
     check_ca(node, call)
     options = call.options
-    options.only(*_KINDS, "all", "step", "force", "leave-root", "delivered", "plan")
+    options.only(*_KINDS, "all", "bar", "step", "force", "leave-root", "delivered", "plan")
     step = options.flags.get("step", RevocationStep.ROTATE)
     if step not in tuple(RevocationStep):
         raise InvalidQuery(f"Invalid step; use one of {', '.join(RevocationStep)}")
     request = Revoke(
-        _stolen(call),
+        _with_bar(node, call, _stolen(call)),
         RevocationStep(step),
         force=options.flag("force"),
         leave_root=options.flag("leave-root"),
@@ -105,6 +108,15 @@ def _delivered(node: NodeView, call: Call) -> tuple[str, ...] | UnsetType:
     if not takes_reports(node.log.state, node.log.leadership):  # an older leader could not read the request
         raise Conflict("delivered needs release 0.4.0 on all servers; until then, a revocation waits for no file")
     return tuple(each.strip().lower() for each in call.options.flags["delivered"].split(","))
+
+
+def _with_bar(node: NodeView, call: Call, stolen: Stolen | None) -> Stolen | None:
+    if not call.options.flag("bar"):
+        return stolen
+    if stolen is None or stolen.kind != "token":
+        raise InvalidQuery("?bar needs ?accessor-id=; the revocation of a host bars its machine anyway")
+    require_level(node.log.state, node.log.leadership, MACHINES_LEVEL, "a bar")
+    return replace(stolen, bars_login=True)
 
 
 def _stolen(call: Call) -> Stolen | None:

@@ -8,7 +8,14 @@ from msgspec.structs import replace
 
 from caserver.server.acl.permissions import ACL_READ, MANAGEMENT, Permission
 from caserver.server.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
-from caserver.server.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
+from caserver.server.api.documents.hosts import (
+    BarAnswer,
+    HostAnswer,
+    HostChange,
+    HostsStatus,
+    JoinTokenRequest,
+    MachineStringAnswer,
+)
 from caserver.server.api.documents.login import (
     AuthMethodAnswer,
     AuthMethodChange,
@@ -17,8 +24,8 @@ from caserver.server.api.documents.login import (
     JoinRequest,
     LoginRequest,
 )
-from caserver.server.api.handlers import acl, hosts, login
-from caserver.server.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Handler, Parameter, Route, needs
+from caserver.server.api.handlers import acl, hosts, login, machines
+from caserver.server.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Handler, Parameter, Present, Route, needs
 from caserver.server.operations.acl import (
     ChangeACLMode,
     CreatePolicy,
@@ -32,6 +39,7 @@ from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
+    EndBar,
     PutAuthMethod,
     RemoveAuthMethod,
     RemoveBindingRule,
@@ -123,7 +131,15 @@ _WHILE_ENABLED = (
         Parameter("search", "Only hosts with this text in name, ID, description, services, address or label."),
     ),
     _put("/v1/acl/host/{id}", hosts.put_host, UpdateHost, HostChange, HostAnswer),
-    _delete("/v1/acl/host/{id}", hosts.delete_host, RemoveHost),
+    replace(
+        _delete("/v1/acl/host/{id}", hosts.delete_host, RemoveHost),
+        parameters=(Parameter("rejoin", "Do not bar the machine of a host that has joined with a JWT.", Present),),
+    ),
+    # Machines that join with a JWT
+    _get("/v1/acl/machine-string/{name}", machines.get_machine_string, ACL_READ, MachineStringAnswer),
+    Route("POST", "/v1/acl/leave", machines.leave, answer=bool, body_max=KIB),
+    _get("/v1/acl/bars", machines.list_bars, ACL_READ, tuple[BarAnswer, ...]),
+    _delete("/v1/acl/bar/{id}", machines.delete_bar, EndBar),
 )
 ACL_ROUTES = (
     *(replace(each, protected=True) for each in _ALWAYS),

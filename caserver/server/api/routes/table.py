@@ -223,6 +223,7 @@ ROUTES: tuple[Route, ...] = (
         revocation.RevocationStatus,
         Parameter("host", "Name or ID of a stolen host; also needs acl:write."),
         Parameter("accessor-id", "Accessor ID of a stolen token; also needs acl:write."),
+        Parameter("bar", "With accessor-id: also bars the subject that has got the token by a login.", _Flag),
         Parameter("service", "Service whose key was copied."),
         Parameter("all", "The keys of all present roots were stolen.", _Flag),
         Parameter("leave-root", "With all: also gives up roots that caserver has not generated.", _Flag),

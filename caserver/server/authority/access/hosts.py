@@ -1,4 +1,4 @@
-"""Hosts that get tokens for their services: a join token once, then proofs with the key of the host.
+"""Hosts that get tokens for their services: a join token or a JWT once, then proofs with the key of the host.
 
 The leader judges a proof once, before the log entry, which holds the finished token. A proof counts once, because the next one
 must be later. A key may be on several machines, so a join never changes the services or names of a key.
@@ -13,14 +13,16 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.text.fields import format_go_duration
-from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
+from caserver.errors import Conflict, InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
-from caserver.server.authority.access.limits import SIZE_NEAR, surplus
+from caserver.server.authority.access.jwt_check import JWTCheck
+from caserver.server.authority.access.limits import SERVICES_MAX, SIZE_NEAR, surplus
+from caserver.server.authority.access.machine_joins import new_host
 from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.grants.claims import with_claims
@@ -32,17 +34,17 @@ from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, 
 from caserver.server.operations.request import Answer
 from caserver.server.state.log import Log, submit
 from caserver.server.state.machine.join_groups import member_of
-from caserver.server.state.machine.removals import key_conflict
+from caserver.server.state.machine.removals import BARS_MAX, bars_of, key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
+from caserver.server.state.stored.machine_commands import DismissHost
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, with_contact
 from caserver.server.state.views.hosts import check_name, find_host
 
 TOKEN_LIFETIME = 3600  # seconds
-SERVICES_MAX = 100  # of one host
 USES_MAX = 10_000  # of one join token
 _GROUP_EXPIRES_MAX = 90 * 86400  # seconds; of a join token for several hosts, which stays in a launch template
 _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
@@ -51,7 +53,10 @@ _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file
 class Hosts:
     """Creates join tokens, and tokens for hosts, on the leader."""
 
-    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, guard: ClockGuard) -> None:
+    def __init__(
+        self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, guard: ClockGuard, jwts: JWTCheck
+    ) -> None:
+        self._jwts = jwts
         self._log = log
         self._gate = gate
         self._hasher = hasher
@@ -111,6 +116,8 @@ class Hosts:
         return with_claims(state, host, names, self._writes.now)
 
     async def _join(self, write: Write, request: Join) -> Answer:
+        if request.auth_method and request.bearer:
+            await self._jwts.await_keys(request.auth_method, request.bearer)
         answer = await self._writes.manage(self._token_of_proof, write, request)
         if isinstance(answer, TokenWritten) and (oldest := surplus(self._log.state.acl, answer.token.subject)):
             await self._delete_surplus(oldest, f"{write.caller.request_id} surplus")
@@ -124,14 +131,15 @@ class Hosts:
         now = self._writes.now
         try:
             credential, proved_at, machine = checked_proof(request.proof.reveal(), now)
-            former = self._former(state, caller, request, credential, proved_at)
+            new = self._new_host(state, caller, request, credential)
+            former = new or self._former(state, caller, request, credential, proved_at)
         except NotVerified as exc:
             refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
             raise (PermissionDenied(f"{refusal.detail}: {exc}") if isinstance(exc, Untimely) else refusal) from None
         host = former if former.uses is UNSET else member_of(former, credential, now)
-        host = replace(host, credential=credential, expires_at=None, proved_at=proved_at)
+        host = replace(host, credential=credential, expires_at=None, proved_at=proved_at, kept_until=UNSET)
         if state.level >= NAMES_LEVEL:
-            host = _with_machine(state, host, _address(caller), machine, is_join=former.expires_at is not None)
+            host = _with_machine(state, host, _address(caller), machine, is_join=bool(new or former.expires_at))
         token = Token(
             accessor_id=request.accessor_id,
             secret_hash=self._hasher.hash(state, request.secret),
@@ -144,7 +152,13 @@ class Hosts:
             auth_method=HOST_METHOD,
             subject=host.id,
         )
-        return SetHost(caller.request_id, now, host, former.credential, former.modify_index, token)
+        return SetHost(caller.request_id, now, host, b"" if new else former.credential, former.modify_index, token)
+
+    def _new_host(self, state: CAState, caller: Caller, request: Join, credential: bytes) -> Host | None:
+        try:
+            return new_host(self._jwts, state, request, credential, self._writes.now)
+        except NotVerified as exc:
+            raise self._jwts.refusal(caller, request.auth_method or "", exc) from None
 
     def _former(self, state: CAState, caller: Caller, request: Join, credential: bytes, proved_at: int) -> Host:
         """Return the host as it was before the proof; NotVerified if it may not have a token.
@@ -171,8 +185,15 @@ class Hosts:
         return known
 
     def _remove(self, state: CAState, caller: Caller, request: RemoveHost) -> ACLCommand | Removed:
-        if state.acl.host(request.host_id) is None:
+        if (host := state.acl.host(request.host_id)) is None:
             return Removed(state.index)
+        if host.principal and request.may_rejoin:
+            return DismissHost(caller.request_id, self._writes.now, host.id)
+        if host.principal and sum(each.readmitted_at is None for each in bars_of(state).values()) >= BARS_MAX:
+            raise Conflict(
+                f"{BARS_MAX} machines and subjects are barred, which is the limit; delete this host with -rejoin, or first "
+                "readmit machines that no longer exist"
+            )
         return DeleteHost(caller.request_id, self._writes.now, request.host_id)
 
 

@@ -27,6 +27,7 @@ RENEWALS_MAX = 160 << 20  # for the login of a subject that has a token already
 RULES_MAX = 16 << 20  # bytes of policies, auth methods and binding rules
 TOKEN_MAX = 64 << 10  # bytes of one token; a line of a snapshot has 1,000 of them
 HOST_TOKENS_MAX = 60
+SERVICES_MAX = 100  # of one host
 SUBJECT_TOKENS_MAX, SUBJECT_SIZE_MAX = 2000, 8 << 20  # of one subject of an auth method; replicas may share it
 
 

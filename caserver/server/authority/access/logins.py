@@ -1,36 +1,35 @@
 """Logins without a stored secret: auth methods say which JWTs count, binding rules which services they stand for.
 
-The leader judges a JWT once, before the log entry. The entry holds the finished token. All refusals look the same to the caller;
-the log and the audit trail of the server have the reason.
+The leader judges a JWT once, before the log entry. The entry holds the finished token. The log and the audit trail of the
+server have the reason of a refusal. The caller learns it only if its JWT is valid, and the reason is a bar or its machine.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from contextlib import suppress
 from functools import partial
 
 import structlog
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.text.fields import format_go_duration
 from caserver.errors import InvalidRequest, NotFound, PermissionDenied
-from caserver.pki.jws import ALGORITHMS, NotVerified, key_id, verified
+from caserver.pki.jws import NotVerified
 from caserver.server.acl.auth_methods import (
     JWT,
     ONLY_JWT,
-    check_claims,
     check_config,
     public_part,
-    static_keys,
-    values_of,
 )
-from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, services_of, tests_presence
-from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher, refused_login
+from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, tests_presence
+from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher
+from caserver.server.acl.machines.checks import check_machine_claim, open_door
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
-from caserver.server.authority.access.key_sets import LOGINS_LEVEL, KeySets
+from caserver.server.authority.access.jwt_check import JWTCheck
+from caserver.server.authority.access.key_sets import LOGINS_LEVEL
 from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.ca import Removed
@@ -45,7 +44,7 @@ from caserver.server.operations.login import (
 )
 from caserver.server.operations.request import Answer
 from caserver.server.state.log import Log
-from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
+from caserver.server.state.stored.acl import ServiceIdentity, Token
 from caserver.server.state.stored.commands import (
     ACLCommand,
     DeleteAuthMethod,
@@ -55,11 +54,10 @@ from caserver.server.state.stored.commands import (
     SetBindingRule,
     SetToken,
 )
-from caserver.server.state.stored.login import AuthMethod, BindingRule
+from caserver.server.state.stored.login import SUBJECT_CLAIM, AuthMethod, BindingRule, JWTConfig
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.levels import require_level
 
-SUBJECT_MAX = 256  # characters that are stored
 _LOCAL, _GLOBAL = "local", "global"
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
@@ -69,12 +67,12 @@ _log = structlog.get_logger("caserver.authority.logins")
 class Logins:
     """Manages auth methods and binding rules, and creates tokens at logins, on the leader."""
 
-    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, key_sets: KeySets) -> None:
+    def __init__(self, log: Log, *, gate: Gate, hasher: TokenHasher, writes: ACLWrites, jwts: JWTCheck) -> None:
         self._log = log
         self._gate = gate
         self._hasher = hasher
         self._writes = writes
-        self._key_sets = key_sets
+        self._jwts = jwts
         self.write_handlers: WriteHandlers = {
             PutAuthMethod: partial(writes.manage, self._put_method),
             RemoveAuthMethod: partial(writes.manage, self._remove_method),
@@ -100,12 +98,13 @@ class Logins:
         _check_token_settings(method)
         public = public_part(method.config)
         check_config(replace(public, jwks=method.config.jwks))  # a set with a whole private key is the wrong file
+        check_machine_claim(public)
         method = replace(method, config=public)
         if not public.bound_issuer:
             require_level(state, self._log.leadership, LOGINS_LEVEL, "an auth method without BoundIssuer")
         for rule in state.acl.rules_of(method.name):
             try:
-                check_rule(rule, method.config)
+                _check_rule(rule, method.config)
             except InvalidRequest as exc:
                 raise InvalidRequest(f"binding rule {rule.id} would not work any more; change it first: {exc}") from exc
         return SetAuthMethod(caller.request_id, self._writes.now, method, 0 if known is None else known.modify_index)
@@ -135,7 +134,7 @@ class Logins:
         if method is None:
             raise InvalidRequest(f'cannot find auth method with name "{rule.auth_method}"')
         check_description(rule.description)
-        check_rule(rule, method.config)
+        _check_rule(rule, method.config)
         if tests_presence(rule):
             require_level(state, self._log.leadership, LOGINS_LEVEL, "a selector with `in value` or `in list`")
         if has_ambiguous_name(rule):
@@ -150,23 +149,21 @@ class Logins:
     # -- login and logout
 
     async def _log_in(self, write: Write, request: LogIn) -> Answer:
-        method = self._log.state.acl.auth_method(request.auth_method)
-        if method is not None and method.config.jwks_url:
-            with suppress(NotVerified):  # refused below
-                await self._key_sets.look_for(method.config, key_id(_jwt(request)))
-        return await self._writes.manage(self._token_of_jwt, write, request)
+        await self._jwts.await_keys(request.auth_method, request.bearer)
+        try:
+            answer = await self._writes.manage(self._token_of_jwt, write, request)
+            self._jwts.require_still_unbarred(request.bearer)  # after a refusal, nobody learns the secret of the token
+        except NotVerified as exc:
+            raise self._jwts.refusal(write.caller, request.auth_method, exc) from None
+        return answer
 
     def _token_of_jwt(self, state: CAState, caller: Caller, request: LogIn) -> ACLCommand:
         now, description = self._writes.now, "token created via login"
         if request.meta:
             description += f": {json.dumps(request.meta, sort_keys=True, separators=(',', ':'), ensure_ascii=False)}"
         check_description(description)
-        try:
-            method, subject, services = self._judged(state.acl, request, now)
-        except NotVerified as exc:
-            raise refused_login(
-                self._gate, caller, needs=request.auth_method, reason=f"the JWT was refused: {exc}"
-            ) from None
+        bearer = self._jwts.bearer(state.acl, request.auth_method, request.bearer, now)
+        method, principal, services = bearer.method, bearer.principal, bearer.services(state)
         token = Token(
             accessor_id=request.accessor_id,
             secret_hash=self._hasher.hash(state, request.secret),
@@ -177,28 +174,10 @@ class Logins:
             created_at=now,
             expires_at=now + method.token_lifetime,
             auth_method=method.name,
-            subject=subject,
+            subject=principal.value,
+            subject_claim=UNSET if principal.claim == SUBJECT_CLAIM else principal.claim,
         )
         return SetToken(caller.request_id, now, token, 0)
-
-    def _judged(self, acl: ACLState, request: LogIn, now: int) -> tuple[AuthMethod, str, tuple[str, ...]]:
-        """Return the auth method, subject and services of a JWT; NotVerified if it gets no token."""
-        method = acl.auth_method(request.auth_method)
-        if method is None:
-            raise NotVerified("there is no such auth method")
-        config = method.config
-        keys = self._key_sets.keys(config) if config.jwks_url else static_keys(config)
-        try:
-            claims = verified(_jwt(request), keys, allowed=config.jwt_supported_algs or ALGORITHMS)
-        except NotVerified as exc:
-            if fault := self._key_sets.fault(config):
-                raise NotVerified(f"{exc}; the keys of JWKSURL were not fetched: {fault}") from exc
-            raise
-        check_claims(claims, config, now)
-        services = services_of(acl.rules_of(method.name), values_of(claims, config))
-        if not services:
-            raise NotVerified("no binding rule matches")
-        return method, str(claims.get("sub", ""))[:SUBJECT_MAX], services
 
     def _log_out(self, _state: CAState, caller: Caller, _request: LogOut) -> ACLCommand:
         token = None if caller.token is None else self._gate.token(caller)
@@ -209,8 +188,12 @@ class Logins:
         return DeleteToken(caller.request_id, self._writes.now, token.accessor_id)
 
 
-def _jwt(request: LogIn) -> str:
-    return request.bearer.reveal().strip()
+def _check_rule(rule: BindingRule, config: JWTConfig) -> None:
+    check_rule(rule, config)
+    if (fault := open_door(rule, config)) and config.machine_claim:
+        raise InvalidRequest(f"Invalid Binding Rule: {fault}")
+    if fault:
+        _log.warning("a binding rule admits strangers", rule=rule.id, problem=fault)
 
 
 def _check_type(given: str, known: AuthMethod | None) -> None:

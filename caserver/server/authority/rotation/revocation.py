@@ -30,6 +30,7 @@ from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
 from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import pods_ending_with
 from caserver.server.authority.rotation.revocation_progress import Verdict, judge
@@ -370,7 +371,7 @@ def _first_steps(state: CAState, stolen: Stolen) -> list[str]:
     if stolen.kind == "service":
         return [f"Refuse further leaves for the present keys of the {stolen}."]
     exists = state.acl.host(stolen.id) if stolen.kind == "host" else state.acl.tokens.get(stolen.id)
-    return [f"Delete the {stolen}."] if exists else []
+    return [*([f"Delete the {stolen}."] if exists else []), *bar_steps(state, stolen)]
 
 
 def _described(state: CAState, step: Step, plan: Plan) -> str:

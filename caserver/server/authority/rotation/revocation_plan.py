@@ -8,6 +8,7 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.granted_names import is_address
+from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict
 from caserver.server.state.machine.expiry import unexpired
@@ -50,6 +51,12 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
     further deletion: the name may mean that host, whose name the state has forgotten.
     """
     former = repeated(state, wanted)
+    if (
+        wanted.bars_login
+    ):  # a new bar needs a new root, because the thief may have logged in since an earlier revocation
+        return new_bar(state, former or _known(state, wanted, now)) or newly_stolen(
+            state, Stolen("token", wanted.id), now
+        )
     if former and is_unfinished(state):
         return None
     covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
@@ -85,7 +92,7 @@ def _known(state: CAState, wanted: Stolen, now: int) -> Stolen:
     if wanted.kind == "service" and not _is_service(state, name, now):
         fault = f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver connect ca leaves`'
         raise InvalidRequest(f"{fault}. {_AFTER_RESTORE}" if state.restored_index else fault)
-    return wanted
+    return with_login(state, wanted)
 
 
 def _joined_host(state: CAState, name: str) -> Stolen:
@@ -179,11 +186,15 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
     """Say how the thief may still get new leaves. ``state`` is that before the request."""
     ending = open_join_tokens(state.acl, [stolen.id]) if stolen.kind == "host" else []
     left = [each for each in open_join_tokens(state.acl, removals_of(state).hosts) if each not in ending]
-    return _own_ways(state, stolen) + [
-        f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
-        f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know"
-        for each in left
-    ]
+    return (
+        login_warnings(state, stolen)
+        + _own_ways(state, stolen)
+        + [
+            f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
+            f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know"
+            for each in left
+        ]
+    )
 
 
 def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
@@ -204,14 +215,7 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
             for old, new in sorted(successors(state.acl).items())
             if new == stolen.id
         ]
-    if token is not None and token.auth_method:
-        return [
-            (
-                f"the token comes from a login of {token.subject}. A thief who can log in again gets new leaves: "
-                "then revoke the host, or first change the binding rule and delete the other tokens of that login"
-            )
-        ]
-    if token is not None:
+    if token is not None and not token.auth_method:
         found = ["honest holders of this token get no new leaf; give them another token at once"]
         if any(
             grant.resource in {"acl", "operator"} and grant.access == WRITE for grant in _grants(state, token.policies)

@@ -10,6 +10,7 @@ from immutables import Map
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from caserver.server.state.machine.bars import is_barred, readmit, with_bar
 from caserver.server.state.machine.grants_apply import refuse_taken, with_host_change
 from caserver.server.state.machine.ledger import without
 from caserver.server.state.machine.removals import (
@@ -52,7 +53,8 @@ from caserver.server.state.stored.commands import (
     SetToken,
 )
 from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
-from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host
+from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, Bar, BindingRule, Host
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, Index, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
@@ -70,6 +72,8 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     """Return the state after ``command``, and the result."""
     if isinstance(command, ACLInitialize):
         return _initialize(state, command)
+    if isinstance(command, Readmit):
+        return readmit(state, command)
     index = state.next_index
     changed = refuse_duplicate(state, command.request_id) or _changed(state, command, index)
     if isinstance(changed, Refused):
@@ -81,6 +85,9 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
         state = with_host_change(state, state.acl.hosts.get(command.former), command.host)
     if (deleted := _deleted_host(state.acl, command)) is not None:
         state = bar_host(replace(with_host_change(state, deleted, None), acl=acl), deleted)
+        if deleted.principal and not isinstance(command, DismissHost):
+            state = with_bar(state, deleted.principal, Bar(deleted.name or "", command.at))
+            acl = state.acl
     if isinstance(command, DeleteToken):
         state = note_deleted_token(state, state.acl.tokens[subject])
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
@@ -101,10 +108,12 @@ def _changed(state: CAState, command: _Write, index: Index) -> Refused | _Change
 
 
 def _refuse_key(state: CAState, command: SetHost) -> Refused | None:
-    """Check the key of a join again: the leader may have decided before a deletion, or before the same join."""
+    """Check the key and the machine of a join again: the leader may have decided before a deletion, or before the same join."""
     host, owner = command.host, state.acl.hosts.get(command.host.credential)
     if owner is not None and owner.id == host.id:
         return None if command.former == host.credential else Refused(Reason.STALE_INDEX, "the host has joined")
+    if host.principal and (is_barred(state, host.principal) or state.acl.host_of(host.principal)):
+        return Refused(Reason.STALE_INDEX, "the machine is barred, or has joined")
     conflict = key_conflict(state, host.credential, host)
     return Refused(Reason.STALE_INDEX, conflict) if conflict else None
 
@@ -131,7 +140,7 @@ def _deleted_host(acl: ACLState, command: _Write) -> Host | None:
     if isinstance(command, SetHost):
         other = acl.hosts.get(command.host.credential)
         return None if other is None or other.id == command.host.id else other
-    return acl.host(command.host_id) if isinstance(command, DeleteHost) else None
+    return acl.host(command.host_id) if isinstance(command, DeleteHost | DismissHost) else None
 
 
 def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
@@ -148,7 +157,7 @@ def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
 
 
 def without_expired(acl: ACLState, now: int) -> ACLState:
-    """Return ``acl`` without expired tokens and join tokens."""
+    """Return ``acl`` without expired tokens and join tokens, and without the hosts that have shut down long ago."""
     if acl.next_expiry is None or acl.next_expiry > now:
         return acl
     return _without(acl, [key for at, group in acl.lookup.expiring.items() if at <= now for key in group])
@@ -281,7 +290,7 @@ def _refuse_login_change(acl: ACLState, command: LoginCommand) -> Refused | None
             return _no_such(name) if acl.auth_method(name) is None else None
         case DeleteBindingRule(rule_id=rule_id):
             return None if rule_id in acl.binding_rules else _no_such(rule_id)
-        case DeleteHost(host_id=host_id):
+        case DeleteHost(host_id=host_id) | DismissHost(host_id=host_id) | MarkDeparture(host_id=host_id):
             return _no_such(host_id) if acl.host(host_id) is None else None
         case _:
             assert_never(command)
@@ -338,8 +347,10 @@ def _with_login_change(acl: ACLState, command: LoginCommand, index: Index) -> _C
             return with_tokens(left, gone=logins), name
         case DeleteBindingRule(rule_id=rule_id):
             return replace(acl, binding_rules=without(acl.binding_rules, [rule_id])), rule_id
-        case DeleteHost(host_id=host_id):
+        case DeleteHost(host_id=host_id) | DismissHost(host_id=host_id):
             return _without(acl, acl.group(HOST_METHOD, host_id)), host_id
+        case MarkDeparture():
+            return _with_departure(acl, command, index), command.host_id
         case _:
             assert_never(command)
 
@@ -357,6 +368,13 @@ def _with_host(acl: ACLState, command: SetHost, index: Index) -> _Changed:
         new = [_stamped(host, None, index), *([replace(known, uses=known.uses - 1)] if known.uses > 1 else ())]
     acl = with_hosts(acl, new, [each for each in {known, other} if each is not None])
     return (acl, host.id) if token is None else (_with_token(acl, token, index), token.accessor_id)
+
+
+def _with_departure(acl: ACLState, command: MarkDeparture, index: Index) -> ACLState:
+    keys = acl.group(HOST_METHOD, command.host_id)
+    known = acl.hosts_in(keys)
+    departed = [replace(each, kept_until=command.kept_until, modify_index=index) for each in known]
+    return with_hosts(with_tokens(acl, gone=acl.tokens_in(keys)), departed, known)
 
 
 def _stamped(new: StampedT, known: StampedT | None, index: Index) -> StampedT:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.edits import EDITS_MAX, Edits
+from caserver.server.state.stored.machine_commands import DismissHost, Readmit
 from caserver.server.state.stored.model import CAState
 
 EDITS_LEVEL = 4
@@ -73,7 +74,7 @@ def _of_access(before: CAState, after: CAState, command: Command) -> Iterator[st
             yield from (f"token/{each.accessor_id}" for each in acl.tokens.values() if policy_id in each.policies)
         case commands.SetHost(host=host) if command.token is None or command.former != host.credential:
             yield f"host/{host.id}"
-        case commands.DeleteHost(host_id=host_id):
+        case commands.DeleteHost(host_id=host_id) | DismissHost(host_id=host_id):
             yield f"host/{host_id}"
         case commands.BeginRevocation(stolen=stolen) if stolen.kind in ("host", "token"):
             yield f"{stolen.kind}/{stolen.id}"
@@ -101,7 +102,7 @@ def _created(before: CAState, command: Command) -> list[str]:
 
 
 def _of_services(command: Command) -> Iterator[str]:
-    """Name auth methods, binding rules, grants, denials and partners."""
+    """Name auth methods, binding rules, readmissions, grants, denials and partners."""
     match command:
         case commands.SetAuthMethod(method=method):
             yield f"auth-method/{method.name.lower()}"
@@ -113,6 +114,8 @@ def _of_services(command: Command) -> Iterator[str]:
             yield f"binding-rule/{rule_id}"
         case commands.SetServiceGrant(service=service):
             yield f"grant/{service}"
+        case Readmit(principal=principal):
+            yield f"bar/{principal.id}"
         case commands.SetDenied(service=service):
             yield f"denial/{service}"
         case commands.AddPartner() | commands.SetPartnerServices() | commands.RemovePartner():

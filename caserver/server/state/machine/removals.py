@@ -22,7 +22,7 @@ from caserver.server.state.machine.ledger import without
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, Token
 from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
-from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.model import HOUR, BarredRoot, CARoot, CAState, GivenRoot, Removals, RootID
 
 T = TypeVar("T")
@@ -37,12 +37,30 @@ HOSTS_MAX = 10_000
 INITIAL_TOKENS_MAX = 100
 REVOKED_TOKENS_MAX = 10_000
 LEAF_KEYS_MAX = 50_000
+BARS_MAX = 10_000  # only a revocation adds more
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
 def removals_of(state: CAState) -> Removals:
     """Return the memory of a state, which may be empty."""
     return Removals() if state.removals is UNSET else state.removals
+
+
+def bars_of(state: CAState) -> Map[Principal, Bar]:
+    """Return the barred machines and subjects, and the readmitted ones."""
+    return (state.removals and state.removals.bars) or Map()
+
+
+def merged_bars(state: CAState, snapshot: CAState) -> Map[Principal, Bar]:
+    """Return the bars after a restore. Only the cluster's own readmission ends a bar, because a thief may choose the snapshot."""
+    present = bars_of(state)
+    return present.update(
+        {
+            principal: saved
+            for principal, saved in bars_of(snapshot).items()
+            if (own := present.get(principal)) is None or (own.readmitted_at is not None and own.at < saved.at)
+        }
+    )
 
 
 def with_removals(state: CAState, removals: Removals) -> CAState:
@@ -205,7 +223,25 @@ def restored_hosts(state: CAState, snapshot: CAState) -> Map[bytes, Host]:
         elif not (host.id in removals.hosts or is_used or may_be_deleted):
             found[host.credential] = host
     deleted_keys = {*(removals.host_keys or ()), *(removals_of(snapshot).host_keys or ())}
+    found = _with_machines(found, present_hosts.values(), state, snapshot)
     return without(Map(found), found.keys() & deleted_keys)
+
+
+def _with_machines(
+    restored: dict[bytes, Host], present: Iterable[Host], state: CAState, snapshot: CAState
+) -> dict[bytes, Host]:
+    """Keep the hosts that have joined with a JWT since the snapshot, if it accepts such JWTs. Leave out barred machines.
+
+    Without its host, a running machine would lose its place to a copy of its JWT.
+    """
+    issuers = {each.config.bound_issuer for each in snapshot.acl.auth_methods.values() if each.config.machine_claim}
+    machines = {each.principal: each for each in restored.values() if each.principal}
+    for host in present:
+        if host.principal and host.principal.issuer in issuers and host.id not in removals_of(snapshot).hosts:
+            machines[host.principal] = host
+    barred = {principal for principal, bar in merged_bars(state, snapshot).items() if bar.readmitted_at is None}
+    others = {key: each for key, each in restored.items() if not each.principal}
+    return others | {each.credential: each for principal, each in machines.items() if principal not in barred}
 
 
 def may_create_initial(state: CAState, secret_hash: bytes) -> bool:
@@ -271,6 +307,14 @@ def _after_forgotten_hosts(since: int, update: _Update) -> int:
 
 def _latest_leaf_keys(keys: Map[int, int] | UnsetType, _update: _Update) -> Map[int, int] | UnsetType:
     return without(keys, _beyond(LEAF_KEYS_MAX, keys)) if keys else UNSET
+
+
+def _bounded_bars(bars: Map[Principal, Bar] | UnsetType, _update: _Update) -> Map[Principal, Bar] | UnsetType:
+    """Drop the oldest readmissions. A bar itself is never forgotten."""
+    if not bars or len(bars) <= BARS_MAX:
+        return bars
+    ended = ((bar.readmitted_at, principal) for principal, bar in bars.items() if bar.readmitted_at is not None)
+    return without(bars, [principal for _, principal in nsmallest(len(bars) - BARS_MAX, ended)])
 
 
 def _bounded_roots(roots: tuple[BarredRoot, ...], update: _Update) -> tuple[BarredRoot, ...]:
@@ -417,6 +461,7 @@ KINDS: Mapping[str, Kind] = {
     "tokens": Kind(limit=_latest(HOSTS_MAX), merge=_all_items),
     "revoked_tokens": Kind(limit=_latest(REVOKED_TOKENS_MAX), merge=_all_items),
     "leaf_keys": Kind(limit=_latest_leaf_keys, merge=_all_entries),
+    "bars": Kind(limit=_bounded_bars, merge=lambda _saved, _present, merge: merged_bars(merge.cluster, merge.snapshot)),
 }
 require_rows("KINDS", declared=Removals.__struct_fields__, rows=KINDS)
 _OPTIONAL = frozenset(name for name in KINDS if getattr(Removals(), name) is UNSET)

@@ -12,10 +12,11 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.server.state.machine.acl_apply import with_host_services, with_only_hosts
+from caserver.server.state.machine.bars import without_logins
 from caserver.server.state.machine.given_roots import spent_certificates
 from caserver.server.state.machine.grants_apply import without_taken_names
 from caserver.server.state.machine.pending_key import pending_after
-from caserver.server.state.machine.removals import merged_removals, removals_of, restored_hosts, with_removals
+from caserver.server.state.machine.removals import bars_of, merged_removals, removals_of, restored_hosts, with_removals
 from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.machine.revocation import without_revoked_tokens
 from caserver.server.state.machine.theft import distrusted
@@ -139,6 +140,8 @@ def restored_acl(restore: RestoreInputs) -> ACLState:
         if cluster.level >= NAMES_LEVEL:  # the tokens of the snapshot may have services that their host has lost since
             acl = with_host_services(acl, acl.hosts.values(), snapshot.acl.index)
         acl = without_taken_names(acl, restore)
+        known = bars_of(snapshot)  # its tokens are from after these bars
+        acl = without_logins(acl, (each for each, bar in bars_of(cluster).items() if known.get(each) != bar))
     # If either state had a bootstrap, the next one needs the reset file. The new index invalidates the bootstrap
     # secrets of both.
     had_bootstrap = acl.bootstrap_index or cluster.acl.bootstrap_index

@@ -12,12 +12,14 @@ from msgspec.structs import replace
 from caserver.errors import InvalidCSR
 from caserver.pki.key_marks import mark_of_key, mark_of_serial
 from caserver.server.state.machine.acl_apply import apply_acl
+from caserver.server.state.machine.bars import with_bar
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens
 from caserver.server.state.machine.removals import removals_of, with_removals
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.stored.acl import ACLState, with_hosts, with_tokens
 from caserver.server.state.stored.commands import BeginRevocation, DeleteHost, DeleteToken, EndRevocation
+from caserver.server.state.stored.login import Bar
 from caserver.server.state.stored.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
@@ -52,6 +54,10 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         after, result = apply_acl(state, deletion)
         if isinstance(result, Refused):
             return state, result
+    if command.stolen.bars_login and (login := command.stolen.login):
+        if after.acl.host_of(login):  # since the leader's decision; a bar alone would leave the thief that host
+            return state, Refused(Reason.STALE_INDEX, "the machine has joined as a host")
+        after = with_bar(replace(after, acl=replace(after.acl, index=index)), login, Bar("", command.at))
     if command.stolen.kind == "host" and (join_tokens := open_join_tokens(after.acl, [command.stolen.id])):
         after = replace(after, acl=with_hosts(after.acl, gone=join_tokens))  # the stolen machine may still have it
     return replace(
@@ -122,7 +128,7 @@ def _joined(state: CAState, command: BeginRevocation) -> Revocation:
     # Holders may still trust the roots that an open revocation has withdrawn.
     withdrawn = tuple(each for each in before.root_ids if before.is_open and state.root(each) is None)[-_WITHDRAWN_MAX:]
     return Revocation(
-        stolen=tuple(dict.fromkeys((*before.stolen, command.stolen)))[-STOLEN_MAX:],
+        stolen=tuple(dict.fromkeys((*before.stolen, replace(command.stolen, bars_login=UNSET))))[-STOLEN_MAX:],
         root_ids=(*withdrawn, *root_ids),
         compromised=tuple(each for each in root_ids if each in compromised),
         valid_until=max([0, *(_last_leaf(state, each, command.at) for each in state.roots if each.id not in root_ids)]),

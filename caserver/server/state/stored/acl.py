@@ -14,11 +14,11 @@ from typing import Any
 from uuid import UUID
 
 from immutables import Map
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host
+from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host, Principal
 from caserver.server.state.stored.value import Value
 
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
@@ -31,7 +31,8 @@ RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"  # of the ids of built-in
 HASH_BYTES = 32
 TOKENS_RESERVED = 2  # for each host: the one in use, and the next one
 _HOST_BYTES, _HOST_TOKEN_BYTES = 256, 380  # stored at most, without the services and the description of the host
-HOST_OPTIONS = ("name", "uses", "joined_with", "follows", "contacts", "claims")  # members that only some hosts have
+# Members that only some hosts have.
+HOST_OPTIONS = ("name", "uses", "joined_with", "follows", "contacts", "claims", "principal", "kept_until")
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 
@@ -85,6 +86,7 @@ class Token(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     subject: str = ""  # of the login: claim `sub` of the JWT, or ID of the host
     create_index: int = 0
     modify_index: int = 0
+    subject_claim: str | UnsetType = UNSET  # the claim in ``subject`` if it names a machine, and is not `sub`; level 4
 
     def __repr__(self) -> str:  # without the hash of the secret
         return f"Token({self.accessor_id!r}, description={self.description!r}, policies={self.policies!r})"
@@ -95,6 +97,11 @@ class Token(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
         reach = "local" if self.local else "global"
         identities = [part for each in self.service_identities for part in (each.service, *each.datacenters)]
         return _digest(self.description, reach, *self.policies, *identities)
+
+    @property
+    def ends_at(self) -> int | None:
+        """As ``Host.ends_at``."""
+        return self.expires_at
 
     def is_expired(self, now: float) -> bool:
         """Return whether the token has expired at ``now``."""
@@ -123,6 +130,7 @@ class Lookup(Value, frozen=True):
     size: int = 0  # bytes of the stored tokens and hosts, and of the tokens that are reserved for hosts
     names: Map[str, Group] = Map()  # hosts by name in lower case
     claimed: Map[str, Group] = Map()  # hosts by granted name
+    principals: Map[Principal, Group] = Map()  # hosts by the machine that has joined with a JWT
 
 
 class ACLState(Value, frozen=True):
@@ -134,7 +142,7 @@ class ACLState(Value, frozen=True):
     auth_methods: Map[str, AuthMethod] = Map()  # by name in lower case
     binding_rules: Map[str, BindingRule] = Map()  # by ID
     by_hash: Map[bytes, str] = Map()  # secret hash -> accessor ID; derived from ``tokens``
-    next_expiry: int | None = None  # earliest expiry of a token or join token; derived from both
+    next_expiry: int | None = None  # earliest end of a token or host; derived from both
     index: int = 0  # of the last change
     bootstrap_index: int = 0  # of the latest bootstrap, or of a restore since; 0: no management token was created
     mode: ACLMode | None = None  # None: not stored yet, each server uses its own file
@@ -172,6 +180,10 @@ class ACLState(Value, frozen=True):
     def hosts_named(self, name: str) -> list[Host]:
         """Return the hosts and join tokens with this name, in any case."""
         return self.hosts_in(self.lookup.names.get(name.lower(), {}))
+
+    def host_of(self, principal: Principal) -> Host | None:
+        """Return the host of a machine that has joined with a JWT."""
+        return next(iter(self.hosts_in(self.lookup.principals.get(principal, {}))), None)
 
     def group(self, method: str, subject: str) -> Group:
         """Return the keys of the tokens that a subject got from an auth method; for a host, also its own key."""
@@ -217,17 +229,17 @@ def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token |
     """Return ``acl`` with the ``lookup`` and ``next_expiry`` that follow from a change of its tokens or hosts."""
     former, size = acl.lookup, acl.lookup.size
     subjects, expiring, names = _Changes(former.subjects), _Changes(former.expiring), _Changes(former.names)
-    claimed = _Changes(former.claimed)
+    claimed, principals = _Changes(former.claimed), _Changes(former.principals)
     for sign, items in ((-1, gone), (1, new)):
         for item in items:
             subject, key, value = _place(item)
             size += sign * stored_size(item)
-            own = item.name.lower() if isinstance(item, Host) and item.name else None
-            granted = {each.name for each in item.claims} if isinstance(item, Host) and item.claims else ()
+            own, principal, granted = _names(item)
             for groups, name in (
                 (subjects, subject if subject[0] else None),
-                (expiring, item.expires_at),
+                (expiring, item.ends_at),
                 (names, own),
+                (principals, principal),
                 *zip(repeat(claimed), granted),
             ):
                 if name is not None and sign > 0:
@@ -235,10 +247,12 @@ def reindexed(acl: ACLState, new: Sequence[Token | Host], gone: Sequence[Token |
                 elif name is not None:
                     del groups[name][key]
     size += sum(_reserved(group) - _reserved(former.subjects.get(name, {})) for name, group in subjects.items())
-    lookup = Lookup(subjects.applied(), expiring.applied(), size, names.applied(), claimed.applied())
+    lookup = Lookup(
+        subjects.applied(), expiring.applied(), size, names.applied(), claimed.applied(), principals.applied()
+    )
     instants: Collection[int] = lookup.expiring  # a day has 86,400 at most, whatever the number of hosts
     if acl.next_expiry is not None and acl.next_expiry in instants:
-        instants = [acl.next_expiry, *(each.expires_at for each in new if each.expires_at is not None)]
+        instants = [acl.next_expiry, *(at for each in new if (at := each.ends_at) is not None)]
     return replace(acl, derived=lookup if size else UNSET, next_expiry=min(instants, default=None))
 
 
@@ -253,6 +267,13 @@ def stored_size(item: Value) -> int:
 def host_token_size(host: Host) -> int:
     """Return a bound for the ``stored_size`` of a token of this host."""
     return _HOST_TOKEN_BYTES + sum(len(each) + len('["",[]],') for each in host.services)
+
+
+def _names(item: Token | Host) -> tuple[str | None, Principal | None, Collection[str]]:
+    """Return the keys of a host in the indexes: its own name, its machine, and its granted names."""
+    if not isinstance(item, Host):
+        return None, None, ()
+    return item.name.lower() if item.name else None, item.principal or None, {each.name for each in item.claims or ()}
 
 
 def _place(item: Token | Host) -> tuple[tuple[str, str], str | bytes, int]:

@@ -12,10 +12,16 @@ from __future__ import annotations
 from typing import ClassVar
 
 from caserver.server.state.stored.acl import ACLMode, Policy, Token
+from caserver.server.state.stored.command import BaseCommand
 from caserver.server.state.stored.federation import Bundle, Partner, Remote
 from caserver.server.state.stored.jwt_issuer import JWTSettings, SigningKey
-from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL, FIRST_LEVEL, JWT_LEVEL, MLDSA_LEVEL
+from caserver.server.state.stored.level_numbers import (
+    FEDERATION_LEVEL,
+    JWT_LEVEL,
+    MLDSA_LEVEL,
+)
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import (
     BackendFacts,
     CARoot,
@@ -28,23 +34,16 @@ from caserver.server.state.stored.model import (
     StoredConfiguration,
 )
 from caserver.server.state.stored.sealed import Sealed
-from caserver.server.state.stored.value import Value
 
 
-class _Command(Value, frozen=True, array_like=True, tag=True):
-    """A command; its stored form begins with its name."""
-
-    level: ClassVar[int] = FIRST_LEVEL  # ``state.log.submit`` refuses the command in a cluster below this level
-
-
-class RaiseLevel(_Command, frozen=True):
+class RaiseLevel(BaseCommand, frozen=True):
     """Raise the cluster level. Only a server that knows the new level can read this command."""
 
     at: int
     to: int
 
 
-class Initialize(_Command, frozen=True):
+class Initialize(BaseCommand, frozen=True):
     """Set the cluster ID and the first configuration; refused if there are any."""
 
     at: int
@@ -61,7 +60,7 @@ class InitializeWithDomain(Initialize, frozen=True):
     trust_domain: str
 
 
-class BeginChange(_Command, frozen=True):
+class BeginChange(BaseCommand, frozen=True):
     """Announce a rotation or renewal before its first side effect at a provider."""
 
     request_id: str
@@ -83,7 +82,7 @@ class BeginReturn(BeginChange, frozen=True, kw_only=True):
     readmits: tuple[RootID, ...]  # the certificates with the key of that root
 
 
-class ActivateRoot(_Command, frozen=True):
+class ActivateRoot(BaseCommand, frozen=True):
     """Complete a rotation in one step: activate the new root with its configuration, rotate the old root out.
 
     The configuration is that of the ``BeginChange`` with the same request ID. A root that is already listed (rotation
@@ -97,7 +96,7 @@ class ActivateRoot(_Command, frozen=True):
     cleanup_not_before: int | None  # instant from which the former provider is cleaned up; None: no cleanup
 
 
-class SetConfiguration(_Command, frozen=True):
+class SetConfiguration(BaseCommand, frozen=True):
     """Store a configuration that keeps the active root."""
 
     request_id: str
@@ -107,7 +106,7 @@ class SetConfiguration(_Command, frozen=True):
     configuration: StoredConfiguration
 
 
-class SetIntermediate(_Command, frozen=True):
+class SetIntermediate(BaseCommand, frozen=True):
     """Complete a renewal: replace the active root's chain and issuing certificate, and clean up the former ones.
 
     The configuration is that of the ``BeginChange`` with the same request ID.
@@ -132,7 +131,7 @@ class SetOwnIntermediate(SetIntermediate, frozen=True, kw_only=True):
     sealed_key: Sealed | None  # replaces the key that signs leaves; None if the provider signs them
 
 
-class SetPendingKey(_Command, frozen=True):
+class SetPendingKey(BaseCommand, frozen=True):
     """Store the key of a CSR unless there is one; None discards it."""
 
     level: ClassVar[int] = 2
@@ -142,7 +141,7 @@ class SetPendingKey(_Command, frozen=True):
     key: PendingKey | None
 
 
-class SetCSR(_Command, frozen=True):
+class SetCSR(BaseCommand, frozen=True):
     """Replace the CSR of the key that waits."""
 
     level: ClassVar[int] = 3
@@ -153,7 +152,7 @@ class SetCSR(_Command, frozen=True):
     csr: str
 
 
-class AbortChange(_Command, frozen=True):
+class AbortChange(BaseCommand, frozen=True):
     """Give up the change in progress."""
 
     request_id: str
@@ -163,7 +162,7 @@ class AbortChange(_Command, frozen=True):
     cleanup_not_before: int | None = None  # instant from which its leftovers are cleaned up; None: it left nothing
 
 
-class EndCleanup(_Command, frozen=True):
+class EndCleanup(BaseCommand, frozen=True):
     """Remove the pending cleanup of ``root_id`` and ``epoch``: it is done or, with a ``request_id``, abandoned."""
 
     at: int
@@ -172,7 +171,7 @@ class EndCleanup(_Command, frozen=True):
     request_id: str = ""
 
 
-class PruneRoots(_Command, frozen=True):
+class PruneRoots(BaseCommand, frozen=True):
     """Remove rotated-out roots. Refused if one of them is still needed, unless an operator withdraws them (``request_id``)."""
 
     at: int
@@ -181,7 +180,7 @@ class PruneRoots(_Command, frozen=True):
     request_id: str = ""
 
 
-class DistrustRoot(_Command, frozen=True):
+class DistrustRoot(BaseCommand, frozen=True):
     """Erase the key of a rotated-out root, and never activate it again."""
 
     request_id: str
@@ -189,7 +188,7 @@ class DistrustRoot(_Command, frozen=True):
     root_id: RootID
 
 
-class DropLinks(_Command, frozen=True):
+class DropLinks(BaseCommand, frozen=True):
     """Take certificates out of the intermediates of roots. The roots remember them, because they stay valid."""
 
     level: ClassVar[int] = 3
@@ -200,7 +199,7 @@ class DropLinks(_Command, frozen=True):
     links: tuple[tuple[RootID, str], ...]  # a root, and one of its intermediates: PEM, or its ``link_name``
 
 
-class BeginRevocation(_Command, frozen=True):
+class BeginRevocation(BaseCommand, frozen=True):
     """Stop new leaves for a thief, and announce the roots that must go. A host or token is deleted in the same step."""
 
     level: ClassVar[int] = 3
@@ -212,7 +211,7 @@ class BeginRevocation(_Command, frozen=True):
     root_ids: tuple[RootID, ...]
 
 
-class EndRevocation(_Command, frozen=True):
+class EndRevocation(BaseCommand, frozen=True):
     """Close the latest revocation: its holders have confirmed the withdrawal, or the operator has skipped them."""
 
     level: ClassVar[int] = 4
@@ -220,7 +219,7 @@ class EndRevocation(_Command, frozen=True):
     at: int
 
 
-class IssueLeaves(_Command, frozen=True):
+class IssueLeaves(BaseCommand, frozen=True):
     """Record a batch of leaves under the active root. No leaf is signed before this is committed."""
 
     at: int
@@ -236,7 +235,7 @@ class IssueHeldLeaves(IssueLeaves, frozen=True):
     holders: tuple[str, ...]  # as in ``HeldBatch``
 
 
-class RecordSerials(_Command, frozen=True):
+class RecordSerials(BaseCommand, frozen=True):
     """Add serial numbers that a provider chose.
 
     The place of a leaf is its hour of expiry, the number of its batch, and its number in the batch.
@@ -247,7 +246,7 @@ class RecordSerials(_Command, frozen=True):
     restored_index: Index  # of the state in which the leaves were recorded; places are used again after a restore
 
 
-class SetDenied(_Command, frozen=True):
+class SetDenied(BaseCommand, frozen=True):
     """Deny a service new leaves, or allow them again."""
 
     request_id: str
@@ -256,7 +255,7 @@ class SetDenied(_Command, frozen=True):
     denied: bool
 
 
-class SetServiceGrant(_Command, frozen=True):
+class SetServiceGrant(BaseCommand, frozen=True):
     """Replace the grant of a service, if it is still ``former``. An empty one is not stored."""
 
     level: ClassVar[int] = 3
@@ -276,7 +275,7 @@ class SetKeyGrant(SetServiceGrant, frozen=True):
     key_type: str  # empty: LeafKeyType
 
 
-class SetTrial(_Command, frozen=True):
+class SetTrial(BaseCommand, frozen=True):
     """Ask all holders to try ML-DSA chains, or end that trial."""
 
     level: ClassVar[int] = MLDSA_LEVEL
@@ -286,7 +285,7 @@ class SetTrial(_Command, frozen=True):
     is_open: bool
 
 
-class RenewService(_Command, frozen=True):
+class RenewService(BaseCommand, frozen=True):
     """Tell the holders of a service to take new keys."""
 
     level: ClassVar[int] = 3
@@ -296,13 +295,13 @@ class RenewService(_Command, frozen=True):
     service: str
 
 
-class ExpireLeaves(_Command, frozen=True):
+class ExpireLeaves(BaseCommand, frozen=True):
     """Remove leaves and tokens that expired before ``at``, and old request IDs."""
 
     at: int
 
 
-class Reseal(_Command, frozen=True):
+class Reseal(BaseCommand, frozen=True):
     """Replace sealed values by the same secrets, sealed with the current key."""
 
     at: int
@@ -310,7 +309,7 @@ class Reseal(_Command, frozen=True):
     values: tuple[tuple[str, Sealed], ...]  # names as in ``state.machine.members``
 
 
-class RestoreChunk(_Command, frozen=True):
+class RestoreChunk(BaseCommand, frozen=True):
     """Add the next piece of an encoded state. Number 0 begins a restore."""
 
     request_id: str
@@ -323,7 +322,7 @@ class RestoreChunk(_Command, frozen=True):
         return f"RestoreChunk({self.request_id!r}, at={self.at}, number={self.number})"
 
 
-class RestoreCommit(_Command, frozen=True):
+class RestoreCommit(BaseCommand, frozen=True):
     """Replace the present state by the restored one; refused unless its pieces are complete."""
 
     request_id: str
@@ -332,7 +331,7 @@ class RestoreCommit(_Command, frozen=True):
     digest: str  # as in ``Restoring``
 
 
-class RestoreAbort(_Command, frozen=True):
+class RestoreAbort(BaseCommand, frozen=True):
     """Give up a restore."""
 
     request_id: str
@@ -346,7 +345,7 @@ RestoreCommand = RestoreChunk | RestoreCommit | RestoreAbort
 # ``expect_added_at`` is ``Partner.added_at`` of the present partner, 0 for a new one.
 
 
-class _PartnerCommand(_Command, frozen=True):
+class _PartnerCommand(BaseCommand, frozen=True):
     level: ClassVar[int] = FEDERATION_LEVEL
 
     request_id: str
@@ -379,7 +378,7 @@ class RemovePartner(_PartnerCommand, frozen=True):
     trust_domain: str
 
 
-class RefreshPartner(_Command, frozen=True):
+class RefreshPartner(BaseCommand, frozen=True):
     """Store the result of a fetch."""
 
     level: ClassVar[int] = FEDERATION_LEVEL
@@ -391,7 +390,7 @@ class RefreshPartner(_Command, frozen=True):
     remote: Remote | None
 
 
-class RaiseSequence(_Command, frozen=True):
+class RaiseSequence(BaseCommand, frozen=True):
     """Raise the sequence number of this cluster's bundle to the time."""
 
     level: ClassVar[int] = FEDERATION_LEVEL
@@ -399,7 +398,7 @@ class RaiseSequence(_Command, frozen=True):
     at: int
 
 
-class SetJWTSettings(_Command, frozen=True):
+class SetJWTSettings(BaseCommand, frozen=True):
     """Replace the settings of JWT-SVIDs, if they are still ``former``. None turns them off."""
 
     level: ClassVar[int] = JWT_LEVEL
@@ -410,7 +409,7 @@ class SetJWTSettings(_Command, frozen=True):
     settings: JWTSettings | None
 
 
-class AddJWTKeys(_Command, frozen=True):
+class AddJWTKeys(BaseCommand, frozen=True):
     """Publish the first two keys, or another successor. With ``rotates``, the former successor begins to sign."""
 
     level: ClassVar[int] = JWT_LEVEL
@@ -429,7 +428,7 @@ PartnerCommand = AddPartner | SetPartnerServices | RemovePartner
 # ``expect`` is the ModifyIndex of the token or policy that is replaced, 0 for a new one. ``apply`` sets the indexes.
 
 
-class ACLInitialize(_Command, frozen=True):
+class ACLInitialize(BaseCommand, frozen=True):
     """Create the anonymous token, the management policy, and the initial management token of the settings file."""
 
     at: int
@@ -438,7 +437,7 @@ class ACLInitialize(_Command, frozen=True):
     initial: Token | None  # ignored if a token with its secret exists; the first one counts as a bootstrap
 
 
-class ACLBootstrap(_Command, frozen=True):
+class ACLBootstrap(BaseCommand, frozen=True):
     """Create a management token."""
 
     request_id: str
@@ -447,7 +446,7 @@ class ACLBootstrap(_Command, frozen=True):
     reset_index: int  # index of the bootstrap whose token was lost; 0 for the first one
 
 
-class SetACLMode(_Command, frozen=True):
+class SetACLMode(BaseCommand, frozen=True):
     """Replace the mode of access control."""
 
     request_id: str
@@ -455,7 +454,7 @@ class SetACLMode(_Command, frozen=True):
     mode: ACLMode
 
 
-class SetToken(_Command, frozen=True):
+class SetToken(BaseCommand, frozen=True):
     """Create or replace a token."""
 
     request_id: str
@@ -464,7 +463,7 @@ class SetToken(_Command, frozen=True):
     expect: int
 
 
-class DeleteToken(_Command, frozen=True):
+class DeleteToken(BaseCommand, frozen=True):
     """Delete a token."""
 
     request_id: str
@@ -472,7 +471,7 @@ class DeleteToken(_Command, frozen=True):
     accessor_id: str
 
 
-class SetPolicy(_Command, frozen=True):
+class SetPolicy(BaseCommand, frozen=True):
     """Create or replace a policy."""
 
     request_id: str
@@ -481,7 +480,7 @@ class SetPolicy(_Command, frozen=True):
     expect: int
 
 
-class DeletePolicy(_Command, frozen=True):
+class DeletePolicy(BaseCommand, frozen=True):
     """Delete a policy and unlink it from all tokens."""
 
     request_id: str
@@ -489,7 +488,7 @@ class DeletePolicy(_Command, frozen=True):
     policy_id: str
 
 
-class SetAuthMethod(_Command, frozen=True):
+class SetAuthMethod(BaseCommand, frozen=True):
     """Create or replace an auth method."""
 
     request_id: str
@@ -498,7 +497,7 @@ class SetAuthMethod(_Command, frozen=True):
     expect: int
 
 
-class DeleteAuthMethod(_Command, frozen=True):
+class DeleteAuthMethod(BaseCommand, frozen=True):
     """Delete an auth method with its binding rules and all tokens that it issued."""
 
     request_id: str
@@ -506,7 +505,7 @@ class DeleteAuthMethod(_Command, frozen=True):
     name: str
 
 
-class SetBindingRule(_Command, frozen=True):
+class SetBindingRule(BaseCommand, frozen=True):
     """Create or replace a binding rule."""
 
     request_id: str
@@ -515,7 +514,7 @@ class SetBindingRule(_Command, frozen=True):
     expect: int
 
 
-class DeleteBindingRule(_Command, frozen=True):
+class DeleteBindingRule(BaseCommand, frozen=True):
     """Delete a binding rule; tokens that it gave stay."""
 
     request_id: str
@@ -523,7 +522,7 @@ class DeleteBindingRule(_Command, frozen=True):
     rule_id: str
 
 
-class SetHost(_Command, frozen=True):
+class SetHost(BaseCommand, frozen=True):
     """Create or replace a host, and the token that it gets for its proof."""
 
     request_id: str
@@ -534,8 +533,8 @@ class SetHost(_Command, frozen=True):
     token: Token | None = None
 
 
-class DeleteHost(_Command, frozen=True):
-    """Delete a host with all its tokens."""
+class DeleteHost(BaseCommand, frozen=True):
+    """Delete a host with all its tokens. If it has joined with a JWT, bar its machine."""
 
     request_id: str
     at: int
@@ -543,9 +542,18 @@ class DeleteHost(_Command, frozen=True):
 
 
 TrustCommand = SetDenied | DistrustRoot | DropLinks | SetPendingKey | SetCSR
-LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | SetHost | DeleteHost
+HostCommand = SetHost | DeleteHost | DismissHost | MarkDeparture
+LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | HostCommand
 ACLCommand = (
-    ACLInitialize | ACLBootstrap | SetACLMode | SetToken | DeleteToken | SetPolicy | DeletePolicy | LoginCommand
+    ACLInitialize
+    | ACLBootstrap
+    | SetACLMode
+    | SetToken
+    | DeleteToken
+    | SetPolicy
+    | DeletePolicy
+    | LoginCommand
+    | Readmit
 )
 
 Command = (

@@ -18,3 +18,4 @@ JWT_LEVEL = 3
 HOLDERS_LEVEL = 4  # the ledger names the sender of each CSR
 INHERITANCE_LEVEL = 4  # a restore records which keys another cluster may need
 MLDSA_LEVEL = 4
+MACHINES_LEVEL = 4  # machines join with a JWT, and the state bars machines and subjects

@@ -5,14 +5,17 @@ Their shapes are also those of the HTTP API, with Consul's names.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from typing import Any
 
 from msgspec import UNSET, UnsetType
+from msgspec.json import encode
 
 from caserver.server.state.stored.value import Value
 
 HOST_METHOD = "(host)"  # in the place of the auth method in tokens of hosts; no auth method can have this name
+SUBJECT_CLAIM = "sub"
 
 _NAMES = {
     "bound_audiences": "BoundAudiences",
@@ -26,6 +29,7 @@ _NAMES = {
     "jwt_supported_algs": "JWTSupportedAlgs",
     "jwt_validation_pub_keys": "JWTValidationPubKeys",
     "list_claim_mappings": "ListClaimMappings",
+    "machine_claim": "MachineClaim",
     "not_before_leeway": "NotBeforeLeeway",
 }
 
@@ -45,6 +49,7 @@ class JWTConfig(Value, frozen=True, omit_defaults=True, rename=_NAMES):
     jwt_validation_pub_keys: tuple[str, ...] = ()  # PEM
     list_claim_mappings: Mapping[str, str] = {}
     not_before_leeway: int = 0
+    machine_claim: str | UnsetType = UNSET  # claim or path that names one machine, which may then join; level 4
 
 
 class AuthMethod(Value, frozen=True):
@@ -70,6 +75,30 @@ class BindingRule(Value, frozen=True):
     bind_name: str  # name of the service; may contain ``${value.NAME}``
     create_index: int = 0
     modify_index: int = 0
+
+
+class Principal(Value, frozen=True, array_like=True, order=True, gc=False):
+    """A machine or subject as its platform names it: the JWTs of one issuer with one value of a claim.
+
+    It names no auth method. So it stays the same at a second method for that issuer, and after a method was replaced.
+    """
+
+    issuer: str
+    claim: str
+    value: str
+
+    @property
+    def id(self) -> str:
+        """The name in the API; a value may be long, and have any character."""
+        return hashlib.sha256(encode(self)).hexdigest()[:32]
+
+
+class Bar(Value, frozen=True, gc=False):
+    """The refusal of a principal's JWTs. After a readmission, it still refuses the earlier JWTs, which a thief may have."""
+
+    name: str  # of the host that the machine was; empty for the subject of a login
+    at: int
+    readmitted_at: int | None = None
 
 
 class Contact(Value, frozen=True, array_like=True, gc=False):
@@ -110,6 +139,18 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     follows: tuple[bytes, int] | UnsetType = UNSET  # credential and last proof of the host that its machine was before
     contacts: tuple[Contact, ...] | UnsetType = UNSET  # the latest first
     claims: tuple[Claim, ...] | UnsetType = UNSET  # only for leaves whose key the host has made
+    principal: Principal | UnsetType = UNSET  # the machine, if it has joined with a JWT; level 4, as is the next one
+    kept_until: int | UnsetType = UNSET  # the machine has shut down, and the host ends then unless it returns
+
+    @property
+    def is_present(self) -> bool:
+        """Whether the host has joined, and has not said that it shuts down."""
+        return self.expires_at is None and self.kept_until is UNSET
+
+    @property
+    def ends_at(self) -> int | None:
+        """The instant from which the state drops the host or join token."""
+        return self.kept_until or self.expires_at
 
     def __repr__(self) -> str:  # without the hash of the secret
         return f"Host({self.id!r}, services={self.services!r}, expires_at={self.expires_at!r})"

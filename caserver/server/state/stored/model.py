@@ -17,7 +17,7 @@ from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.federation import BundleSequence, Federation
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
-from caserver.server.state.stored.login import Claim
+from caserver.server.state.stored.login import Bar, Claim, Principal
 from caserver.server.state.stored.sealed import Sealed
 from caserver.server.state.stored.value import Value
 
@@ -282,6 +282,7 @@ class Removals(Value, frozen=True):
     old_roots: tuple[RootID, ...] | UnsetType = UNSET  # withdrawn roots beyond the limit of ``roots``; level 3
     given_roots: tuple[GivenRoot, ...] | UnsetType = UNSET  # level 3
     destroyed_keys: tuple[str, ...] | UnsetType = UNSET  # labels in a device, latest last; level 3
+    bars: Map[Principal, Bar] | UnsetType = UNSET  # machines and subjects whose JWTs are refused; level 4
 
 
 class Stolen(Value, frozen=True):
@@ -290,6 +291,8 @@ class Stolen(Value, frozen=True):
     kind: Literal["host", "token", "service", "all"]  # "all": the keys of the roots themselves
     id: str = ""  # of the host or token, or the name of the service
     name: str = ""  # of the host
+    login: Principal | UnsetType = UNSET  # who has got the token by a JWT; level 4, as is the next one
+    bars_login: bool | UnsetType = UNSET
 
     def __str__(self) -> str:
         if self.kind == "all":

@@ -79,8 +79,8 @@ def _apart(contacts: tuple[Contact, ...]) -> list[Contact]:
 
 
 def is_silent(host: Host, now: int) -> bool:
-    """Return whether a host has joined, and has missed its last proof."""
-    return host.expires_at is None and now - host.proved_at > SILENT_AFTER
+    """Return whether a host should be running, and has missed its last proof."""
+    return host.is_present and now - host.proved_at > SILENT_AFTER
 
 
 def silence_doubt(acl: ACLState, now: int) -> str:

@@ -278,7 +278,7 @@ class _Count:
         missing = [
             f"{host_title(host)} (last contact: {format_time(host.proved_at)})"
             for host in state.acl.hosts.values()
-            if host.modify_index <= state.restored_index and host.id not in known
+            if host.modify_index <= state.restored_index and host.id not in known and host.is_present
             if any(each.at > each.first_at for each in host.contacts or ())  # a join alone makes no holder
         ]
         if missing:
@@ -351,7 +351,7 @@ class _Count:
         state = self._state
         deleted_tokens = set(removals_of(state).tokens or ())
         for done, key in enumerate(self._latest | self._recorded | self._reports, 1):
-            for holding in self._holdings(key):
+            for holding in () if has_left(state, key[1]) else self._holdings(key):
                 leaf = holding.leaf
                 old = self._old_leaf(holding)
                 if is_deleted(state, leaf, deleted_tokens) or _lacks_service(state, *key):
@@ -468,6 +468,12 @@ def is_deleted(state: CAState, receipt: Receipt, deleted_tokens: Collection[str]
     if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
         return receipt.index > state.restored_index or not state.restored_index or name in removals_of(state).hosts
     return kind == "token" and name in deleted_tokens and name not in state.acl.tokens  # a restore may bring it back
+
+
+def has_left(state: CAState, holder: str) -> bool:
+    """Return whether a holder is a host that has shut down. Its next login makes it a holder again."""
+    kind, name = _caller(holder)
+    return kind == "host" and (host := state.acl.host(name)) is not None and not host.is_present
 
 
 def _lacks_service(state: CAState, service: str, holder: str) -> bool:

@@ -6,8 +6,10 @@ import re
 
 from caserver.common.text.quoting import printable
 from caserver.errors import Conflict, InvalidRequest, NotFound
+from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.acl import ACLState
-from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.login import Host, Principal
+from caserver.server.state.stored.model import CAState
 
 NAME_MAX = 100  # characters
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -47,3 +49,9 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
 def host_title(host: Host) -> str:
     """Return what messages call a host: its name, or its description and ID."""
     return host.name or (f"{printable(host.description)} ({host.id})" if host.description else host.id)
+
+
+def bar_title(state: CAState, principal: Principal) -> str:
+    """Return what messages call a barred principal: the name of its former host, or the value of its claim."""
+    bar = bars_of(state).get(principal)
+    return (bar and bar.name) or printable(principal.value)

@@ -182,13 +182,13 @@ def hosts_behind(state: CAState, since: int) -> list[Host]:
         tokens = acl.tokens_in(acl.group(HOST_METHOD, host.id))
         return max((each.created_at for each in tokens), default=host.proved_at)
 
-    behind = (each for each in acl.hosts.values() if each.expires_at is None and logged_in(each) < since)
+    behind = (each for each in acl.hosts.values() if each.is_present and logged_in(each) < since)
     return sorted(behind, key=lambda each: each.id)
 
 
 def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
     """Return the steps that keep clients connected while the CA of HTTPS changes; ``behind`` counts ``hosts_behind``."""
-    joined = sum(each.expires_at is None for each in state.acl.hosts.values())
+    joined = sum(each.is_present for each in state.acl.hosts.values())
     files = (
         "Replace every copy of the HTTPS CA now, and again after the removal: caserver operator keyring https-ca -out=FILE. "
         "Copies are in admin.env (CONSUL_CACERT), in ca_file of workload agents and Python programs, and in Prometheus, "
@@ -200,7 +200,13 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
             " Wait with the removal: running hosts log in after round 2, those of older releases every half hour. "
             "A host that stays off until the removal needs a new join string."
         )
-    return files, hosts
+    methods = sorted(each.name for each in state.acl.auth_methods.values() if each.config.machine_claim)
+    machines = (
+        "Before the removal, give new machines a new machine string, because the former one names only the former CA: "
+        f"caserver invite -method={each}"
+        for each in methods
+    )
+    return files, hosts, *machines
 
 
 def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:

@@ -15,7 +15,7 @@ from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.holders import is_deleted, without_name
+from caserver.server.state.views.holders import has_left, is_deleted, without_name
 from caserver.server.state.views.pods import PodReceipt
 from caserver.server.state.views.receipt import SHARED_FROM, Receipt
 
@@ -50,7 +50,7 @@ def _held_leaves(state: CAState, receipts: Iterable[Receipt]) -> Counter[str]:
         key = each.holder, each.service
         if each.cache or not each.is_held or key in held:
             continue
-        if each.root_id in listed and not is_deleted(state, each, deleted_tokens):
+        if each.root_id in listed and not (is_deleted(state, each, deleted_tokens) or has_left(state, each.holder)):
             held.add(key)
     return Counter(holder for holder, _ in held)
 
@@ -81,7 +81,7 @@ def _of_holders(leaves: Counter[str]) -> int:
 
 def _registered(acl: ACLState) -> int:
     """Return the number of leaves that the joined hosts and the other tokens probably hold."""
-    found = Counter({("", host.id): len(host.services) for host in acl.hosts.values() if host.expires_at is None})
+    found = Counter({("", host.id): len(host.services) for host in acl.hosts.values() if host.is_present})
     for token in acl.tokens.values():
         if token.auth_method != HOST_METHOD:
             caller = token.auth_method, token.subject if token.auth_method else token.accessor_id

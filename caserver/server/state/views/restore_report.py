@@ -9,10 +9,11 @@ from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
+from caserver.server.state.machine.bars import is_barred
 from caserver.server.state.machine.claims import NO_GRANT, granted_services, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.removals import predates_removal
+from caserver.server.state.machine.removals import bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.custody import Keeper
@@ -20,7 +21,7 @@ from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
-from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.hosts import bar_title, host_title
 from caserver.server.state.views.leaf_contents import omitted_claims
 from caserver.server.state.views.partner_views import bundle_problem
 
@@ -224,6 +225,12 @@ def _lost_key_warnings(before: CAState, after: CAState) -> Iterator[str]:
             yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
 
 
+def _bar_warnings(before: CAState, after: CAState) -> Iterator[str]:
+    back = (each for each in bars_of(after) if is_barred(after, each) and not is_barred(before, each))
+    if names := sorted(bar_title(after, each) for each in back):
+        yield f"the snapshot bars these machines or subjects: {first_few(names)}; `caserver readmit` ends a bar"
+
+
 def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[str]:
     """Warn if running services depend on a root or host that the restore removes."""
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
@@ -244,4 +251,5 @@ def _warnings(
     yield from _grant_warnings(before, snapshot, after)
     yield from _algorithm_warnings(before, snapshot, after)
     yield from _bundle_warnings(snapshot, after)
+    yield from _bar_warnings(before, after)
     yield from _outage_warnings(changes)

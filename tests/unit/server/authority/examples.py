@@ -38,6 +38,7 @@ from caserver.server.operations import (
 )
 from caserver.server.operations.request import Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.state.machine.bars import with_bar
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.machine.sealing import keys_in_state
@@ -45,6 +46,7 @@ from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.acl import MANAGEMENT_ID, ACLState
 from caserver.server.state.stored.federation import Endpoint
+from caserver.server.state.stored.login import Bar, Principal
 from caserver.server.state.stored.model import CAState, Stolen
 from tests.testkit.builders import jwts as tokens
 from tests.testkit.builders.acl_states import auth_method, binding_rule, token
@@ -201,17 +203,23 @@ class Example:
     ends_credential: commands.Command | None = None
 
 
-def _method(name):
+def _method(name, **more):
     return auth_method(
         name,
         jwt_validation_pub_keys=(tokens.public_pem(),),
         bound_issuer=tokens.ISSUER,
         bound_audiences=(tokens.AUDIENCE,),
+        **more,
     )
 
 
 def _log_in(accessor_id):
     return login.LogIn("old", Secret(tokens.sign(tokens.claims_at(NOW))), {}, accessor_id, secret_of(accessor_id))
+
+
+def _machine_joins(accessor_id, at):
+    proof, jwt = make_proof(private_key("ec-256-b"), at), tokens.sign(tokens.claims_at(NOW))
+    return login.Join(Secret(proof), None, accessor_id, secret_of(accessor_id), "old", Secret(jwt))
 
 
 def _federate(domain):
@@ -242,6 +250,8 @@ def _plain(request):
 _KEY = public_key_der(private_key("ec-256").public_key())
 _PAGE = receipts.ReceiptPage("p1", 0, 0, False, (), ("", 0), 0, (0, 0))
 _TO_VAULT = ca.ChangeConfiguration(Secret(json.dumps({"Provider": "vault", "Config": VAULT})))
+_MACHINES = (login.PutAuthMethod(_method("old", machine_claim="sub"), "jwt"),)
+_BARRED = Principal("https://other.test", "sub", "stolen")
 _SIMPLE = (
     ca.SignLeaves((csr_for("web"),)),
     ca.SignForClients((ca.ServiceKey("web", _KEY, secret_of(OPERATOR), "192.0.2.1:1"),)),
@@ -326,6 +336,16 @@ EXAMPLES: dict[str, Callable[[CAState], Example]] = {
     "LogOut": lambda _: Example(
         login.LogOut(), secret_of(LOGIN), ends_credential=commands.DeleteToken("end", NOW, LOGIN)
     ),
+    "Join machine": lambda _: Example(
+        _machine_joins(NEW, NOW + LATER), None, _MACHINES, ends_credential=commands.DeleteAuthMethod("end", NOW, "old")
+    ),
+    "Depart": lambda _: Example(
+        login.Depart(),
+        secret_of(NEW),
+        (*_MACHINES, _machine_joins(NEW, NOW + LATER)),
+        ends_credential=commands.DeleteToken("end", NOW, NEW),
+    ),
+    "EndBar": lambda _: Example(login.EndBar(_BARRED.id), state=lambda state: with_bar(state, _BARRED, Bar("", NOW))),
     "Join": lambda _: Example(
         login.Join(Secret(make_proof(private_key("ec-256"), NOW + LATER)), secret_of(HOST), NEW, secret_of(NEW)),
         None,

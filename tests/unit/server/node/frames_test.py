@@ -129,6 +129,8 @@ REQUESTS: list[Request[Any]] = [
     login.Join(SECRET, None, "a1", SECRET),
     login.UpdateHost("h1", ("web",), None, ""),
     login.RemoveHost("h1"),
+    login.Depart(),
+    login.EndBar("b1"),
     grants.ChangeGrant("db", grants.Names(("db.example.org",), None, shared=True), 900),
     grants.ChangeKeyGrant(
         "db", grants.Names(), None, key_type="mldsa-65", consent=post_quantum.Consent(("old",), True)

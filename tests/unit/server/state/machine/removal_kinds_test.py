@@ -6,8 +6,16 @@ import pytest
 from immutables import Map
 from msgspec.structs import replace
 
+from caserver.server.state.machine.bars import is_barred
 from caserver.server.state.machine.device_keys import keys_in_use
-from caserver.server.state.machine.removals import KINDS, LEAF_KEYS_MAX, removals_of, with_removals, withdrawn_ids
+from caserver.server.state.machine.removals import (
+    KINDS,
+    LEAF_KEYS_MAX,
+    bars_of,
+    removals_of,
+    with_removals,
+    withdrawn_ids,
+)
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.model import Removals
@@ -45,6 +53,7 @@ def present(state):
         *(("root", each.id) for each in state.roots),
         *(("host", each.id) for each in state.acl.hosts.values()),
         *(("host key", each) for each in state.acl.hosts),
+        *(("machine", each.principal) for each in state.acl.hosts.values()),
         *(("token", each) for each in state.acl.tokens),
         *(("device key", each) for each in keys_in_use(state)),
         ("csr", state.pending_key and state.pending_key.public_key),
@@ -59,6 +68,7 @@ def removed(state):
         "root": withdrawn_ids(state) - returned,
         "host": removals.hosts,
         "host key": removals.host_keys,
+        "machine": [each for each in bars_of(state) if is_barred(state, each)],
         "token": removals.revoked_tokens,
         "device key": removals.destroyed_keys,
         "csr": removals.discarded_keys,
@@ -80,11 +90,13 @@ def test_a_removed_object_stays_away_after_two_restores():
             assert not gone & present(after)
             tried |= {kind for kind, _ in gone & present(second)}
 
-    assert tried == {"root", "host", "host key", "token", "device key", "csr"}
+    assert tried == {"root", "host", "host key", "machine", "token", "device key", "csr"}
 
 
-# The roots have their own limits and tests. Only a restore adds used join tokens, and it drops the expired ones.
-@pytest.mark.parametrize("kind", sorted(KINDS.keys() - {"roots", "given_roots", "hosts_since", "used_join_tokens"}))
+# The roots and the bars have their own limits and tests. Only a restore adds used join tokens, and it drops the expired ones.
+@pytest.mark.parametrize(
+    "kind", sorted(KINDS.keys() - {"roots", "given_roots", "bars", "hosts_since", "used_join_tokens"})
+)
 def test_a_limit_keeps_the_latest_removals(kind):
     example = Examples().of(Removals)
     numbers = range(LEAF_KEYS_MAX + 1)

@@ -15,7 +15,7 @@ from caserver.server.state.stored.commands import (
     SetHost,
     SetPendingKey,
 )
-from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.model import BarredRoot, GivenRoot, PendingKey, Removals
 from tests.testkit.builders.acl_states import token
 from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, rotated
@@ -35,6 +35,7 @@ MEMORY = Removals(
     leaf_keys=Map({1: 2}),
     destroyed_keys=("label",),
     old_roots=("old root",),
+    bars=Map({Principal("issuer", "sub", "subject"): Bar("", NOW)}),
     given_roots=(GivenRoot("given", "PEM of that root", ("PEM below it",), spent=("PEM below it",), returns=1),),
 )
 

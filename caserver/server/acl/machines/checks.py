@@ -1,0 +1,66 @@
+"""Checks of auth methods with a MachineClaim, and of their binding rules. Pure functions.
+
+Methods without that member get only a warning, because earlier releases accepted their rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from caserver.common.text.quoting import printable
+from caserver.errors import InvalidRequest
+from caserver.server.acl.binding_rules import requires_claim
+from caserver.server.acl.machines.clouds import cloud_of
+from caserver.server.acl.machines.principals import usual_form
+from caserver.server.state.stored.login import BindingRule, JWTConfig
+
+_CLAIM_MAX = 256  # characters
+_SHARED = ("iss", "aud", "azp", "client_id", "scope", "namespace", "/kubernetes.io/namespace")
+_SHARED_BELOW = "/kubernetes.io/serviceaccount/"
+_CHANGING = ("jti", "nonce", "iat", "nbf", "exp")
+
+
+def check_machine_claim(config: JWTConfig) -> None:
+    """Raise InvalidRequest unless the MachineClaim can name one machine, as far as that is known.
+
+    With a shared claim, the first machine would lock out all others, and one revocation would bar them all.
+    """
+    if config.machine_claim and (faults := list(_faults(config, config.machine_claim))):
+        raise InvalidRequest("Invalid Auth Method: " + "\n".join(faults))
+
+
+def _faults(config: JWTConfig, given: str) -> Iterator[str]:
+    cloud, claim, field = (
+        cloud_of(config.bound_issuer),
+        usual_form(given),
+        f'MachineClaim "{printable(given[:_CLAIM_MAX])}"',
+    )
+    if not config.bound_issuer:
+        yield "MachineClaim needs BoundIssuer, because the servers know a machine by its issuer and this claim"
+    if len(claim) > _CLAIM_MAX or claim != claim.strip():
+        yield f"{field} is not valid; give the name or path of a claim, with up to {_CLAIM_MAX} characters and no spaces around it"
+    elif cloud and claim not in cloud.machine_claims:
+        yield f"{field} does not name one machine of {cloud.name}; use {' or '.join(cloud.machine_claims)}"
+    elif claim in _SHARED or claim.startswith(_SHARED_BELOW):
+        yield f"{field} has the same value on many machines; use a claim that names one machine"
+    elif claim in _CHANGING:
+        yield f"{field} changes with each JWT, so a revoked machine could join again; use a claim that names one machine"
+    for path in (*config.claim_mappings, *config.list_claim_mappings):
+        if cloud and usual_form(path).startswith(cloud.chosen_claims):
+            yield f"the machine itself chooses the claim {printable(path)}, so it could choose its services; remove that mapping"
+
+
+def open_door(rule: BindingRule, config: JWTConfig) -> str:
+    """Return how a valid rule admits every customer of a cloud, with the remedy; empty if it does not."""
+    cloud = cloud_of(config.bound_issuer)
+    if cloud is None or not cloud.customer_claims:
+        return ""
+    names = sorted(name for path, name in config.claim_mappings.items() if usual_form(path) in cloud.customer_claims)
+    if requires_claim(rule, names):
+        return ""
+    remedy = (
+        f"compare one of these claims with ==, in every alternative of the selector: {', '.join(f'value.{each}' for each in names)}"
+        if names
+        else f"add {cloud.customer_claims[0]} to ClaimMappings of the auth method, and compare it with == in the selector"
+    )
+    return f"the rule admits every customer of {cloud.name}, because all customers get their JWTs from one issuer; {remedy}"

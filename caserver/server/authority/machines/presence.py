@@ -1,0 +1,60 @@
+"""Machines that shut down, and barred machines and subjects that may return; on the leader."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from caserver.errors import InvalidRequest, NotFound, PermissionDenied
+from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.access.acl_writes import ACLWrites
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.writes import WriteHandlers
+from caserver.server.operations.login import Depart, EndBar
+from caserver.server.state.machine.removals import bars_of
+from caserver.server.state.stored.commands import ACLCommand
+from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.stored.machine_commands import MarkDeparture, Readmit
+from caserver.server.state.stored.model import CAState
+
+KEPT_MIN = 24 * 3600  # seconds; the JWTs of Azure live this long, and those of AWS and Google an hour
+
+
+class Presence:
+    """Handles departures and readmissions."""
+
+    def __init__(self, *, gate: Gate, writes: ACLWrites, guard: ClockGuard) -> None:
+        self._gate = gate
+        self._writes = writes
+        self._guard = guard
+        self.write_handlers: WriteHandlers = {
+            Depart: partial(writes.manage, self._depart),
+            EndBar: partial(writes.manage, self._readmit),
+        }
+
+    def _depart(self, state: CAState, caller: Caller, _request: Depart) -> ACLCommand:
+        """Keep the host until its leaves and JWTs have expired.
+
+        If it ended at once, a thief could vanish from the list of hosts before the revocation. And a copied JWT could take
+        the place of a machine that only restarts.
+        """
+        token = None if caller.token is None else self._gate.token(caller)
+        if token is None:
+            raise PermissionDenied(UNKNOWN_TOKEN)
+        host = state.acl.host(token.subject) if token.auth_method == HOST_METHOD else None
+        if host is None:
+            raise PermissionDenied(DENIED)
+        if not host.principal:
+            raise InvalidRequest(
+                "only a host that has joined with a JWT can leave, because no other host could join again"
+            )
+        now = self._writes.now
+        kept = max([KEPT_MIN, *(root.leaf_ttl_max for root in state.roots)])
+        return MarkDeparture(caller.request_id, now, host.id, now + kept)
+
+    def _readmit(self, state: CAState, caller: Caller, request: EndBar) -> ACLCommand:
+        principal = next((each for each in bars_of(state) if each.id == request.bar_id), None)
+        if principal is None:
+            raise NotFound("no barred machine or subject has this ID; `caserver barred` lists them")
+        self._guard.require()  # the time decides which JWTs stay refused
+        return Readmit(caller.request_id, self._writes.now, principal)

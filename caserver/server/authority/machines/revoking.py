@@ -1,0 +1,114 @@
+"""What a revocation does about the JWTs of the thief, and what it must say about them. Pure functions."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from caserver.common.text.quoting import first_few, printable
+from caserver.errors import InvalidRequest
+from caserver.server.acl.machines.principals import usual_form
+from caserver.server.state.machine.bars import is_barred, login_of, logins_of
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, Principal
+from caserver.server.state.stored.model import CAState, Stolen
+from caserver.server.state.views.hosts import host_title
+
+_FROM_LOGIN = "the token comes from a login"  # the command line prints this warning last
+
+
+def with_login(state: CAState, stolen: Stolen) -> Stolen:
+    """Record who has got a stolen token. The revocation deletes the token, and the operator may want the bar afterwards."""
+    token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" and state.level >= MACHINES_LEVEL else None
+    login = token and login_of(state.acl, token)
+    return replace(stolen, login=login) if login and login.value else stolen
+
+
+def new_bar(state: CAState, stolen: Stolen) -> Stolen | None:
+    """Return a stolen token with the order to bar its login; None if that is barred. InvalidRequest if no bar can work."""
+    if not stolen.login:
+        raise InvalidRequest(
+            "-bar needs a token that came from the login of a JWT with a subject; nothing has changed. "
+            "For the token of a host, use -host. For any other token, leave out -bar"
+        )
+    if host := state.acl.host_of(stolen.login):
+        raise InvalidRequest(
+            "the machine of this token has joined as a host since; nothing has changed. This command bars it, and ends its "
+            f"tokens: caserver connect ca revoke -host={host.name or host.id}"
+        )
+    return None if is_barred(state, stolen.login) else replace(stolen, bars_login=True)
+
+
+def _barred_by(state: CAState, stolen: Stolen) -> Principal | None:
+    """Return the principal that a revocation bars. ``state`` is that before its beginning."""
+    host = state.acl.host(stolen.id) if stolen.kind == "host" else None
+    return (host and host.principal) or (stolen.bars_login and stolen.login) or None
+
+
+def bar_steps(state: CAState, stolen: Stolen) -> list[str]:
+    """Describe the bar with which a revocation begins."""
+    if (principal := _barred_by(state, stolen)) is None:
+        return []
+    methods = sorted(
+        each.name for each in state.acl.auth_methods.values() if each.config.bound_issuer == principal.issuer
+    )
+    where = f" at {first_few(methods)}" if methods else ""
+    tokens = sum(each.accessor_id != stolen.id for each in logins_of(state.acl, [principal]))
+    logins = f" Delete the tokens of logins that may be its own: {tokens}." if tokens else ""
+    return [f"Block all JWTs of {printable(principal.value)}{where}, until `caserver readmit`.{logins}"]
+
+
+def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
+    """Say how the thief may get in again with a JWT. ``state`` is that before the request."""
+    if (principal := _barred_by(state, stolen)) is not None:
+        return _ways_around(state, principal)
+    token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
+    if token and token.auth_method == HOST_METHOD:
+        host = state.acl.host(token.subject)
+        return [
+            (
+                f"{_FROM_LOGIN} of the host {host_title(host) if host else token.subject}, which can log in again with its key. "
+                f"If the thief has that key, run: caserver connect ca revoke -host={token.subject}"
+            )
+        ]
+    login = stolen.login or (token and login_of(state.acl, token))
+    if not login or is_barred(state, login):
+        return []
+    return [
+        (
+            f"{_FROM_LOGIN}, and its subject {printable(login.value) or '(none)'} can log in again and get new leaves. "
+            f"{_remedy(state, stolen, login)}"
+        )
+    ]
+
+
+def _remedy(state: CAState, stolen: Stolen, login: Principal) -> str:
+    if not login.value:
+        return (
+            "A JWT without a subject cannot be barred, so change the binding rule, and revoke the token of a new login"
+        )
+    if state.level < MACHINES_LEVEL:
+        return (
+            "To bar that subject, first run `caserver operator upgrade finish`; then revoke one of its tokens with -bar"
+        )
+    scope = ", also for its honest users, because a subject may be a whole role" if login.claim == SUBJECT_CLAIM else ""
+    return f"To bar that subject{scope}, run: caserver connect ca revoke -accessor-id={stolen.id} -bar"
+
+
+def _ways_around(state: CAState, principal: Principal) -> list[str]:
+    """Name the auth methods that accept a JWT without the barred claim, and the hosts that a barred subject may own."""
+    methods = (each for each in state.acl.auth_methods.values() if each.config.bound_issuer == principal.issuer)
+    others = sorted(
+        each.name for each in methods if usual_form(each.config.machine_claim or SUBJECT_CLAIM) != principal.claim
+    )
+    if not others:
+        return []
+    if principal.claim == SUBJECT_CLAIM:
+        return [
+            f"hosts that have joined with {first_few(others)} keep working; revoke those that belong to this subject"
+        ]
+    return [
+        (
+            f"these auth methods also accept JWTs of this issuer that lack the claim {printable(principal.claim)}: "
+            f"{first_few(others)}. If the thief can get such a JWT, give them the same MachineClaim, and revoke again"
+        )
+    ]

@@ -1,0 +1,1 @@
+"""Machines that join with a JWT of their platform, and bars."""
