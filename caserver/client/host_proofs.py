@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -49,7 +49,7 @@ class Proofs:
         guesses: list[int] | None = None
         while True:
             proof = make_proof(stored.key, at, describe_machine(stored.file) | self._former)
-            body = json.dumps({"Proof": proof, "JoinToken": join_token}).encode()
+            body = json.dumps({"Proof": proof, **self._invitation(join_token)}).encode()
             try:
                 answer = self._call("POST", PATH, body=body)
                 break
@@ -91,6 +91,10 @@ class Proofs:
         pending = pending_keys(key_file, join_token)  # first: another process may adopt one just now
         present = [each for each in usable_keys(key_file) if host or each.is_for(join_token)]
         return self._accepted([*pending, *present], join_token, host)
+
+    def _invitation(self, join_token: str) -> Mapping[str, str]:
+        """Return the members of a request that let an unknown key join."""
+        return {"JoinToken": join_token}
 
     def _accepted(self, keys: Iterable[StoredKey], join_token: str, host: str) -> Joined | None:
         for each in keys:

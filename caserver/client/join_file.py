@@ -1,20 +1,35 @@
-"""Reads the join string of a host from its file."""
+"""Reads the join string or the machine string of a host from its file."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from caserver.client.client import ClientError
-from caserver.common.join_string import JoinString, parse_join
+from caserver.common.join_string import Invitation, JoinString, parse_invitation, parse_join
 from caserver.common.text.text_files import Unreadable, read_text
+
+T = TypeVar("T")
 
 
 def read_join(path: Path) -> JoinString:
     """Return the join string in a file; ClientError if there is none."""
+    return _read(path, parse_join)
+
+
+def read_invitation(path: Path) -> Invitation:
+    """Like ``read_join``, but also accept a machine string."""
+    return _read(path, parse_invitation)
+
+
+def _read(path: Path, parse: Callable[[str], T]) -> T:
     try:
-        return parse_join(read_text(path))
+        return parse(read_text(path))
     except Unreadable as exc:
         raise ClientError(exc.problem, exc.remedy) from exc
     except ValueError as exc:
         remedy = 'save the whole line "Join:" of `caserver acl join-token create` there, without a line break'
+        if "machine string" in str(exc):
+            remedy = "save only the output of `caserver invite -method=NAME` there, without a line break"
         raise ClientError(f"{path} {exc}", remedy) from None

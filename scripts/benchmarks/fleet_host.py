@@ -34,7 +34,7 @@ from caserver.client.model.leaves import Service, failed
 from caserver.common.backoff import Backoff
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.common.key_types import PrivateKey
-from caserver.host.workload import commands, process
+from caserver.host.workload import commands, join_attempts
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof, wanted_time
@@ -132,7 +132,7 @@ class Host:
     # -- logins
 
     async def _join(self) -> None:
-        end = time.monotonic() + process.JOIN_WITHIN
+        end = time.monotonic() + join_attempts.JOIN_WITHIN
         while True:
             try:
                 return await self._join_once()
@@ -144,8 +144,8 @@ class Host:
                     raise Failed(f"{self.service} cannot join: {exc}; all failures: {before}") from None
             if time.monotonic() > end:
                 self._shared.failures["the agent ended, and was started again"] += 1
-                end = time.monotonic() + RESTART + process.JOIN_WITHIN
-            await asyncio.sleep(process._JOIN_PAUSE)
+                end = time.monotonic() + RESTART + join_attempts.JOIN_WITHIN
+            await asyncio.sleep(join_attempts._JOIN_PAUSE)
 
     async def _join_once(self) -> None:
         ca = Servers(self._shared, self._source, hash(self._join_token), follows=False)

@@ -15,6 +15,7 @@ from caserver.client.leaf import Identities
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
 from caserver.errors import InvalidConfig
+from caserver.host.workload.machines import JWTSource
 
 KEY_FILE = "host.key"  # in the state directory
 
@@ -47,6 +48,8 @@ class JoinedHost:
     retry: Access | None = field(
         default=None, compare=False, repr=False
     )  # as configured, for a join that may still work
+    jwts: JWTSource | None = None  # of its platform, for a machine string
+    departs: bool = False  # it tells the servers when the machine shuts down
 
 
 class Access(Struct, frozen=True):
@@ -59,6 +62,7 @@ class Access(Struct, frozen=True):
     host: str = ""  # names the join string that it applied last
     follows: bool = False  # whether it learns the servers from the cluster
     inherited: tuple[str, ...] = ()  # hashes of leaves from before the join; another machine may have their keys
+    auth_method: str = ""  # of the machine string that it applied last
 
 
 def leaf_hashes(identities: Identities) -> tuple[str, ...]:
@@ -95,8 +99,13 @@ def servers_of(
     )
 
 
-def credentials_of(access: Access, call: Callable[..., Answer], runtime: Runtime = SYSTEM) -> Credentials:
-    """Return the source of the token; ``call`` sends a login."""
+def credentials_of(
+    access: Access,
+    call: Callable[..., Answer],
+    runtime: Runtime = SYSTEM,
+    on_join: Callable[[Answer], object] = lambda _: None,
+) -> Credentials:
+    """Return the source of the token; ``call`` sends a login. ``on_join`` is as for ``MachineLogin``."""
     given = access.credentials
     if given is None:
         return FixedToken(access.client.token)
@@ -107,7 +116,12 @@ def credentials_of(access: Access, call: Callable[..., Answer], runtime: Runtime
 
     clock, entropy = runtime.clock, runtime.entropy
     if isinstance(given, JoinedHost):
-        login = Login(call, HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy), runtime=runtime)
+        request = HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy)
+        if given.jwts and access.auth_method:
+            from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - as above
+
+            request = MachineLogin(access.auth_method, given.jwts, given.state_dir / KEY_FILE, runtime, on_join)
+        login = Login(call, request, runtime=runtime)
         if given.joined is not None:
             login.take(given.joined)
         return login

@@ -17,7 +17,7 @@ from caserver.host.workload.access import Access, HostKey, JoinedHost, PlatformL
 _PORT = re.compile(r"(?:\[(?P<ip>[0-9A-Fa-f:.]+)\]|(?P<host>[^:\s]+)):(?P<port>[0-9]{1,5})")
 _TRUST_DOMAIN = re.compile(r"[a-z0-9._-]+")  # SPIFFE-ID 2.1
 _PASSWORD_FILE = "pkcs12_password_file"  # noqa: S105 - a key
-_SECRET_FILES = ("token_file", "join_file", "bearer_token_file", "key_file", _PASSWORD_FILE)
+_SECRET_FILES = ("token_file", "join_file", "bearer_token_file", "jwt_file", "key_file", _PASSWORD_FILE)
 CREDENTIALS = ("token_file", "login", "join", "state_dir")
 
 

@@ -5,13 +5,15 @@ Each join string is applied once, so a file that stays on the host never brings 
 
 A joined host also takes a new join string after SIGHUP. The string must name all services of the host; if the join fails,
 the host goes on as before. An interrupted join can be repeated with the same string.
+
+A machine string takes the same way, but ``machines.login`` decides whether the machine needs a new key.
 """
 
 from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
@@ -25,7 +27,7 @@ from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.host_keys import StoredKey, adopt
 from caserver.client.host_proofs import Joined, Proofs
-from caserver.client.join_file import read_join
+from caserver.client.join_file import read_invitation
 from caserver.client.login import former_host_hint
 from caserver.client.model.answer import are_namesakes
 from caserver.client.runtime import SYSTEM, Runtime
@@ -33,14 +35,15 @@ from caserver.client.servers import Servers
 from caserver.client.state_file import read_state
 from caserver.common.environment import epoch_seconds
 from caserver.common.files import read_regular, replacing
-from caserver.common.join_string import NEW_ONE, JoinString
+from caserver.common.join_string import NEW_ONE, Invitation, JoinString, MachineString
 from caserver.common.text.times import format_time
-from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, leaf_hashes
+from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost, leaf_hashes
 from caserver.host.workload.settings import Settings
 from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import wanted_time
 
 _JOINED = "joined.json"
+_HOST = "X-Caserver-Host"
 
 
 class _Joined(Struct, frozen=True):
@@ -51,6 +54,7 @@ class _Joined(Struct, frozen=True):
     fixed: bool = False  # the join string allows no other servers
     inherited: tuple[str, ...] = ()  # as in ``Access``
     ids: dict[str, str] = {}  # item of ``hosts`` -> the ID that this host got, if the join string was for several
+    auth_method: str = ""  # of a machine string
 
     def __post_init__(self) -> None:
         if not (self.servers and self.hosts):
@@ -67,13 +71,14 @@ def has_joined(state_dir: Path) -> bool:
     return _read(state_dir) is not None
 
 
-def was_applied(given: JoinString, state_dir: Path) -> bool:
+def was_applied(given: Invitation, state_dir: Path) -> bool:
     """Whether this host has joined with this string; ClientError if the state directory is closed."""
     return _is_among(given, _read(state_dir, repair=True))
 
 
-def _is_among(given: JoinString, joins: _Joined | None) -> bool:
-    return joins is not None and given.host in joins.hosts
+def _is_among(given: Invitation, joins: _Joined | None) -> bool:
+    """A join string works only once, but an operator may go back to an earlier machine string."""
+    return joins is not None and given.host in (joins.hosts[-1:] if isinstance(given, MachineString) else joins.hosts)
 
 
 def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM) -> Answer | None:
@@ -82,20 +87,22 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
     stays with its trust domain, unless ``wanted`` names the new one. ClientError if the join fails; it can be repeated.
     """
-    return join_with(read_join(join_file), str(join_file), state_dir, wanted, runtime)
+    return join_with(read_invitation(join_file), str(join_file), state_dir, wanted, runtime)
 
 
 def join_with(
-    given: JoinString, source: str, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM
+    given: Invitation, source: str, state_dir: Path, wanted: Settings, runtime: Runtime = SYSTEM
 ) -> Answer | None:
     """Like ``join``, for a string that was read already. ``source`` names its origin in errors."""
     before = _read(state_dir, repair=True)
     if _is_among(given, before):
         return None
-    _require_all_services(source, given, wanted)
+    send = _sender(given, source, state_dir, wanted)
     addresses = tuple(f"https://{each}" for each in given.servers)
     settings = replace(wanted.access.client, token=None, https=True, verify=True)
-    known, start = Authorities(fingerprints=given.fingerprints), int(given.host, 16)  # hosts begin at different servers
+    known = Authorities(fingerprints=given.fingerprints)
+    # Hosts begin at different servers.
+    start = int(given.host, 16) if isinstance(given, JoinString) else int(runtime.entropy.uniform(0, len(addresses)))
     ca = Servers(wanted.access.servers or addresses, settings=settings, start=start, authorities=known, runtime=runtime)
     ca.check = _trust_domain  # no request goes to a server that has not shown its CA
     try:
@@ -104,16 +111,34 @@ def join_with(
             trust_domain = _trust_domain(roots)
             _refuse_other_trust_domain(source, trust_domain, wanted, before)
             _refuse_namesake(source, wanted.state_path, roots)
-            key, answer = _send(ca, given, source, state_dir, roots)
+            key, answer = send(ca, roots)
         pems = ca.authorities.pems if given.fingerprints else ()
         if pems:
             ca.authorities.warn_of_others(settings)
         inherited = leaf_hashes(read_state(wanted.state_path))
         joined = _Joined(addresses, pems, trust_domain, (given.host,), given.fixed, inherited)
-        _record(state_dir, joined, key, answer.headers.get("X-Caserver-Member"))
+        own_id = answer.headers.get("X-Caserver-Member")
+        if isinstance(given, MachineString):
+            joined, own_id = msgspec.structs.replace(joined, auth_method=given.auth_method), answer.headers.get(_HOST)
+        _record(state_dir, joined, key, own_id)
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
     return answer
+
+
+def _sender(given: Invitation, source: str, state_dir: Path, wanted: Settings) -> Callable[[Servers, Answer], Joined]:
+    """Return the function that joins at checked servers; ClientError if the string does not fit the settings."""
+    if isinstance(given, JoinString):
+        _require_all_services(source, given, wanted)
+        return lambda ca, roots: _send(ca, given, source, state_dir, roots)
+    host = wanted.access.credentials
+    if not (jwts := host.jwts if isinstance(host, JoinedHost) else None):
+        raise ClientError(f"{source} has a machine string, which needs a JWT", "give -jwt-command or -jwt-file, too")
+    from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - few hosts need it
+
+    return lambda ca, _: MachineLogin(given.auth_method, jwts, state_dir / KEY_FILE, ca.runtime).accepted(
+        partial(ca.call, anonymous=True)
+    )
 
 
 def _require_all_services(source: str, given: JoinString, wanted: Settings) -> None:
@@ -146,6 +171,14 @@ def _record(state_dir: Path, joined: _Joined, key: StoredKey, own_id: str | None
         _write(state_dir, msgspec.structs.replace(joined, hosts=hosts, ids=ids), key)
 
 
+def record_return(state_dir: Path, state_file: Path, answer: Answer) -> None:
+    """Store that a running machine has joined again with a JWT; OSError or ClientError. Its present leaves are then due."""
+    with _locked(state_dir):
+        if (joined := _read(state_dir, repair=True)) is not None:
+            ids = joined.ids | {joined.hosts[-1]: answer.headers.get(_HOST, "")}
+            _write(state_dir, msgspec.structs.replace(joined, ids=ids, inherited=leaf_hashes(read_state(state_file))))
+
+
 def host_id(state_dir: Path) -> str | None:
     """Return the ID of this host; None if it has not joined."""
     joined = _read(state_dir)
@@ -155,7 +188,8 @@ def host_id(state_dir: Path) -> str | None:
 def former_host(state_dir: Path) -> str:
     """Return what to tell the operator after a join; empty after the first one."""
     joined = _read(state_dir)
-    return former_host_hint(joined.id_at(-2)) if joined and len(joined.hosts) > 1 else ""
+    is_other = joined and len(joined.hosts) > 1 and not joined.id_at(-1).startswith(joined.id_at(-2))
+    return former_host_hint(joined.id_at(-2)) if joined and is_other else ""
 
 
 def joined_access(access: Access, state_dir: Path) -> Access:
@@ -171,6 +205,7 @@ def joined_access(access: Access, state_dir: Path) -> Access:
         host=joined.hosts[-1],
         follows=follows,
         inherited=joined.inherited,
+        auth_method=joined.auth_method,
     )
 
 

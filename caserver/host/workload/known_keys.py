@@ -8,7 +8,7 @@ from caserver.common.text.setting import Setting, Shape
 AGENT_SETTINGS = (
     Setting(
         "join_file",
-        "A file that contains the join string from `caserver invite`. The workload agent needs this file only until "
+        "A file that contains the join string or the machine string from `caserver invite`. The workload agent needs this file only until "
         "the host has joined. It also needs `state_dir`.",
     ),
     Setting(
@@ -16,6 +16,12 @@ AGENT_SETTINGS = (
         "The directory in which a host that joins keeps its host key, the addresses of the servers and their CA. With "
         "`state_dir`, you need no token, `servers` or `ca_file`.",
     ),
+    Setting(
+        "jwt_command",
+        "A command that prints a JWT of this machine's platform, for a [machine string](../guides/machines.md) in "
+        "`join_file`. The output may be JSON that contains the JWT. The flag is `-jwt-command`.",
+    ),
+    Setting("jwt_file", "A file that contains this JWT, instead of `jwt_command`. The flag is `-jwt-file`."),
     Setting(
         "servers",
         "The addresses of the servers. The workload agent uses one server, and changes to the next server when that "
@@ -79,7 +85,8 @@ AGENT_SETTINGS = (
         "ephemeral",
         "Set this for a sidecar, whose services end when the workload agent ends. After SIGTERM, rotations no longer "
         "wait for this workload agent, and each start gets new leaves. `holder` must then be unique, and its default "
-        "is the host name.",
+        "is the host name. With `jwt_command` or `jwt_file`, set this for a machine of an autoscaling group: rotations no "
+        "longer wait for the machine after it has shut down. The flag is `-ephemeral`.",
         default=False,
     ),
     Setting(

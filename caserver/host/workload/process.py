@@ -13,7 +13,6 @@ import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from http import HTTPStatus
 from math import inf
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
@@ -22,7 +21,7 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.client.authorities import Authorities
-from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.client import Answer, ClientError
 from caserver.client.effect import Effect, is_failure
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities, Leaf
@@ -30,7 +29,7 @@ from caserver.client.machine import machine_mark
 from caserver.client.probe import Probe
 from caserver.client.reports import Reporter
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.client.servers import Credentials, Servers, is_outage
+from caserver.client.servers import Credentials, Servers
 from caserver.common.awaiting import first, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Workers
@@ -47,7 +46,6 @@ from caserver.common.workers import DetachedWorkers
 from caserver.errors import InvalidConfig
 from caserver.host.workload.access import (
     Access,
-    ClocksDiffer,
     HostKey,
     JoinedHost,
     check_tls,
@@ -58,6 +56,14 @@ from caserver.host.workload.access import (
 from caserver.host.workload.commands import Command, Commands, execute
 from caserver.host.workload.delivery import CHECK, Delivery
 from caserver.host.workload.effects import Effects
+from caserver.host.workload.join_attempts import (
+    REJOIN_PAUSES,
+    explained,
+    first_join,
+    join_to_retry,
+    joined,
+    note_return,
+)
 from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.restart import recall, recall_in_time, remember
 from caserver.host.workload.settings import Settings, Workload
@@ -73,9 +79,6 @@ if TYPE_CHECKING:
 EXIT_FAILED = 1
 READY_WITHIN = 30.0  # seconds after which other units may start although a service has no leaf yet
 ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
-JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
-_REJOIN_PAUSE_MAX = 20.0  # seconds between two attempts of a running agent
-_JOIN_PAUSE = 2.0
 _LEAVE_WITHIN = 3.0  # seconds that an ephemeral agent or ``once`` waits for the servers at its end
 
 _log = structlog.get_logger("caserver.workload")
@@ -95,11 +98,11 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
     try:
         machine = Machine()
         if isinstance(settings.access.credentials, JoinedHost):
-            settings = asyncio.run(first_join(settings, machine))
+            settings = asyncio.run(first_join(settings, machine.runtime, machine.workers))
         agent = Agent(read, environ, machine)
         return asyncio.run(agent.run_once(settings) if once else _run_with_signals(agent, settings))
     except (ClientError, OSError) as exc:
-        _log.error("the workload agent cannot run", error=_explained(exc))
+        _log.error("the workload agent cannot run", error=explained(exc))
         return EXIT_FAILED
 
 
@@ -110,62 +113,6 @@ async def _run_with_signals(agent: Agent, settings: Settings) -> int:
     loop.add_signal_handler(signal.SIGHUP, agent.reload)
     release_reloads()
     return await agent.run(settings)
-
-
-async def first_join(settings: Settings, machine: Machine) -> Settings:
-    """Like ``_joined``, but wait for servers that do not answer."""
-    clock, logged = machine.runtime.clock, ""
-    end = clock.monotonic() + JOIN_WITHIN
-    while True:
-        try:
-            return await machine.workers.run(_joined, settings, machine.runtime)
-        except ClientError as exc:
-            if not _is_temporary(exc) or clock.monotonic() > end:
-                raise
-            if logged != (logged := str(exc)):
-                _log.warning("cannot join yet", error=logged)
-        await clock.sleep(_JOIN_PAUSE)
-
-
-def _is_temporary(error: ClientError) -> bool:
-    """Whether a join that has failed may work later."""
-    is_busy = isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.TOO_MANY_REQUESTS
-    return is_busy or is_outage(error) or isinstance(error, ClocksDiffer)
-
-
-def _join_to_retry(settings: Settings) -> Access | None:
-    host = settings.access.credentials
-    return host.retry if isinstance(host, JoinedHost) else None
-
-
-def _joined(settings: Settings, runtime: Runtime) -> Settings:
-    """Apply a new join string, and add the servers of a joined host. A host that has joined goes on if the string fails."""
-    access, host = settings.access, settings.access.credentials
-    if not isinstance(host, JoinedHost):
-        return settings
-    # Imported here because it loads the login, which most other agents do not need.
-    from caserver.host.workload.joining import former_host, has_joined, join, joined_access  # noqa: PLC0415
-
-    if host.join_file is not None and (os.path.exists(host.join_file) or not has_joined(host.state_dir)):  # noqa: PTH110 - never raises
-        try:
-            if answer := join(host.join_file, host.state_dir, settings, runtime):
-                access = replace(access, credentials=JoinedHost(host.state_dir, host.join_file, answer))
-                _log.info("joined", state_dir=host.state_dir)
-                if hint := former_host(host.state_dir):
-                    _log.warning(hint)
-        except ClientError as exc:
-            if not has_joined(host.state_dir):
-                raise
-            if _is_temporary(exc):
-                access = replace(access, credentials=JoinedHost(host.state_dir, host.join_file, retry=access))
-                _log.warning("cannot join yet", error=_explained(exc))
-            else:
-                _log.error("ignored the join file until the next reload", error=_explained(exc))
-    return replace(settings, access=joined_access(access, host.state_dir))
-
-
-def _explained(exc: Exception) -> str:
-    return f"{exc}; {exc.remedy}" if isinstance(exc, ClientError) and exc.remedy else str(exc)
 
 
 @dataclass(frozen=True)
@@ -209,7 +156,7 @@ class Agent:
     _reporter: Reporter
 
     def __init__(self, read: Callable[[], Settings], environ: Mapping[str, str], machine: Machine) -> None:
-        self._read, self._environ = lambda: _joined(read(), machine.runtime), environ
+        self._read, self._environ = lambda: joined(read(), machine.runtime), environ
         self._machine, self._clock, self._workers = machine, machine.runtime.clock, machine.workers
         clock, workers, changed = self._clock, self._workers, asyncio.Event()
         self._newest = Newest(lambda identities: self._effects.note(identities))  # noqa: PLW0108 - it is made below
@@ -338,17 +285,25 @@ class Agent:
         await self._workers.run(self._reporter.finish, _LEAVE_WITHIN)
 
     async def _leave(self) -> None:
-        """Tell the servers that the services of an ephemeral agent have ended."""
-        settings = self._settings
-        if not (settings.ephemeral and self._feed and self._access):
+        """Tell the servers that the services of an ephemeral agent or machine have ended."""
+        settings, host = self._settings, self._settings.access.credentials
+        request = "PUT", f"/v1/connect/ca/release?{urlencode({'holder': settings.holder})}"
+        is_ending = settings.ephemeral
+        if isinstance(host, JoinedHost) and host.departs:
+            from caserver.host.workload.machines import departure  # noqa: PLC0415 - few hosts need it
+
+            request, is_ending = (
+                ("POST", departure.PATH),
+                await self._workers.run(departure.is_shutting_down, self._environ),
+            )
+        if not (is_ending and self._feed and self._access):
             return
         self._feed.close()  # it must get no further leaf
         former, runtime = self._ca, self._machine.runtime
         self._ca = servers_of(settings.access, self._access[1], self._authorities, None, runtime)
         self._ca.check = former.check
-        path = f"/v1/connect/ca/release?{urlencode({'holder': settings.holder})}"
         try:
-            await within(self._clock, _LEAVE_WITHIN, self._workers.run(self._ca.call, "PUT", path))
+            await within(self._clock, _LEAVE_WITHIN, self._workers.run(self._ca.call, *request))
         except (ClientError, TimeoutError) as exc:
             _log.warning("this agent stays a holder until its leaves expire", error=str(exc) or "no answer in time")
         finally:
@@ -379,7 +334,7 @@ class Agent:
         learned = {"authorities": pems} if self._saved_authorities not in ((), pems) else {}
         learned |= {"servers": servers} if access.follows and servers != self._saved_servers else {}
         if learned and isinstance(access.credentials, JoinedHost):
-            from caserver.host.workload.joining import save_learned  # noqa: PLC0415 - as in ``_joined``
+            from caserver.host.workload.joining import save_learned  # noqa: PLC0415 - as in ``joined``
 
             await self._workers.run(save_learned, access.credentials.state_dir, access.host, learned)
             if "authorities" in learned:
@@ -406,7 +361,7 @@ class Agent:
             except InvalidConfig as exc:
                 _log.error("reload failed, the settings stay as they are", faults=exc.detail.splitlines())
             except ClientError as exc:
-                _log.error("reload failed, the settings stay as they are", faults=[_explained(exc)])
+                _log.error("reload failed, the settings stay as they are", faults=[explained(exc)])
             except OSError as exc:
                 _log.error("reload incomplete", error=str(exc))
             else:
@@ -416,13 +371,13 @@ class Agent:
 
     async def _next_settings(self) -> Settings:
         """Wait for a reload, or until a join that has failed has an outcome."""
-        backoff = Backoff(_JOIN_PAUSE, _REJOIN_PAUSE_MAX, self._machine.runtime.entropy)
-        while (access := _join_to_retry(self._settings)) is not None:
+        backoff = Backoff(*REJOIN_PAUSES, self._machine.runtime.entropy)
+        while (access := join_to_retry(self._settings)) is not None:
             await wait_at_most(self._clock, backoff.next(), self._reloading.wait())
             if self._reloading.is_set():
                 break
-            settings = await self._workers.run(_joined, replace(self._settings, access=access), self._machine.runtime)
-            if _join_to_retry(settings) is None:
+            settings = await self._workers.run(joined, replace(self._settings, access=access), self._machine.runtime)
+            if join_to_retry(settings) is None:
                 return settings
         await self._reloading.wait()
         self._reloading.clear()
@@ -451,7 +406,8 @@ class Agent:
         if before and before.follows and access.follows and before.host == access.host:
             access = replace(access, servers=self._ca.addresses)  # the file may be older, or read-only
         if self._access is None or replace(self._access[0], servers=access.servers) != access:
-            self._access = access, credentials_of(access, self._send_login, self._machine.runtime)
+            on_join = partial(self._note_return, asyncio.get_running_loop())
+            self._access = access, credentials_of(access, self._send_login, self._machine.runtime, on_join)
         else:
             self._access[1].renew()  # there may be a new join token
         if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload
@@ -484,6 +440,11 @@ class Agent:
         )
         self._feed.subscribe(lambda identities: loop.call_soon_threadsafe(self._newest.update, identities))
         self._newest.update(self._feed.identities)
+
+    def _note_return(self, loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+        """Get new leaves after a login has joined again: a copy of this disk, or a thief, may have the keys of the old ones."""
+        note_return(self._settings, answer)
+        loop.call_soon_threadsafe(self.reload)
 
     def _send_login(self, method: str, path: str, *, body: bytes) -> Answer:
         """Send a login to a server that the present feed has checked. Credentials outlive a reload."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import re
 import socket
@@ -9,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.client.client import ClientSettings
 from caserver.common.net.unix_socket import PATH_MAX, UnixSocket
@@ -123,10 +125,12 @@ def read_settings(
     )
     own_state = access.credentials.state_dir / "state" if isinstance(access.credentials, JoinedHost) else None
     warnings, doubts = list[Fault](), list[Fault]()
+    access = _with_jwts(top, access, warnings.append)
+    departs = isinstance(access.credentials, JoinedHost) and access.credentials.departs
     settings = Settings(
         access=access,
-        holder=_holder(top, access),
-        ephemeral=top.flag("ephemeral"),
+        holder=_holder(top, access, is_ephemeral=top.flag("ephemeral") and not departs),
+        ephemeral=top.flag("ephemeral") and not departs,
         socket=_socket(top),
         metrics=read_metrics(top),
         log_level=read_log_level(top),
@@ -147,9 +151,35 @@ def read_settings(
     return settings
 
 
-def _holder(top: Fields, access: Access) -> str:
+def _with_jwts(top: Fields, access: Access, warn: _Report) -> Access:
+    """Add the source of JWTs to a host that joins. Such a host can join again, so it may be ephemeral."""
+    file, command = absolute_path(top, "jwt_file"), _command(top, "jwt_command", "jwt_command", warn, top.faults.append)
+    if not (jwts := file or command):
+        return access
+    if file and command:
+        top.fault("jwt_command", "cannot be used together with jwt_file", "keep one of them")
+    if not isinstance(host := access.credentials, JoinedHost):
+        top.fault("jwt_file" if file else "jwt_command", "needs state_dir", "add -state-dir=/var/lib/caserver-workload")
+        return access
+    return replace(access, credentials=dataclasses.replace(host, jwts=jwts, departs=top.flag("ephemeral")))
+
+
+def _command(fields: Fields, key: str, where: str, warn: _Report, doubt: _Report) -> tuple[str, ...]:
+    given = fields.texts(key)
+    try:
+        return read_command(
+            given[0] if isinstance(fields.raw(key), str) else given,
+            lambda text: warn(Fault(where, text)),
+            lambda text: doubt(Fault(where, text)),
+        )
+    except Misread as exc:
+        fields.fault(key, str(exc))
+        return given
+
+
+def _holder(top: Fields, access: Access, *, is_ephemeral: bool) -> str:
     """Return the name of the agent. An ephemeral one needs a name, because others may share its address."""
-    name = top.text("holder") or (socket.gethostname() if top.flag("ephemeral") else "")
+    name = top.text("holder") or (socket.gethostname() if is_ephemeral else "")
     if name and isinstance(access.credentials, JoinedHost | HostKey):
         key = "holder" if top.has("holder") else "ephemeral"
         top.fault(key, "a host that joins has its name, and is a holder until you delete it", "remove the setting")
@@ -174,16 +204,7 @@ def _workloads(top: Fields, warn: _Report, doubt: _Report) -> tuple[Workload, ..
 
 def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Workload:
     def command(key: str) -> tuple[str, ...]:
-        given, where = fields.texts(key), f"workload.{label}.{key}"
-        try:
-            return read_command(
-                given[0] if isinstance(fields.raw(key), str) else given,
-                lambda text: warn(Fault(where, text)),
-                lambda text: doubt(Fault(where, text)),
-            )
-        except Misread as exc:
-            fields.fault(key, str(exc))
-            return given
+        return _command(fields, key, f"workload.{label}.{key}", warn, doubt)
 
     service, spiffe_id = _service(label, fields)
     workload = Workload(

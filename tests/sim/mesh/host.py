@@ -18,7 +18,8 @@ from caserver.client.feed import Feed
 from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers
 from caserver.common.telemetry.metrics import WORKLOAD_PROBLEM
-from caserver.host.workload.process import Agent, Machine, first_join
+from caserver.host.workload.join_attempts import first_join
+from caserver.host.workload.process import Agent, Machine
 from caserver.host.workload.settings import Settings, read_settings
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import URLS
@@ -117,7 +118,7 @@ class Host:
         machine = Machine(runtime, Workers(self._disk_space), self._execute, lambda _: None, self._feed, self._probe)
         while self.agent is None:
             try:
-                settings = await first_join(self._settings(), machine)
+                settings = await first_join(self._settings(), machine.runtime, machine.workers)
             except ClientError as exc:
                 world.note(f"{self} cannot run: {exc}")
                 await asyncio.sleep(_RESTART)

@@ -23,7 +23,8 @@ class WorkloadAgent:
         """``program`` is an installed caserver that runs instead."""
         self._command = [str(program)] if program else agent_command()
         self.arguments = arguments
-        self._environ = {**os.environ, **WITHOUT_RICH, **(environ or {})}
+        given = {**os.environ, **WITHOUT_RICH, "INVOCATION_ID": None, **(environ or {})}  # no systemd runs this process
+        self._environ = {name: value for name, value in given.items() if value is not None}
         self.log_file = directory / "workload.log"
         self._notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notices.bind(os.fspath(directory / "notify"))

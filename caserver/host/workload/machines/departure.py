@@ -1,0 +1,23 @@
+"""Tells the servers that an ephemeral machine shuts down, so that rotations no longer wait for it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from caserver.host.workload.machines.output import output_of
+
+PATH = "/v1/acl/leave"
+
+
+def is_shutting_down(environ: Mapping[str, str]) -> bool:
+    """Return whether the services of this machine end together with the agent.
+
+    systemd also stops the agent alone, as for an upgrade. The services then keep their roots, so a revocation must wait for
+    them. Without systemd, as in a container, the setting ``ephemeral`` is the only evidence.
+    """
+    if "INVOCATION_ID" not in environ:
+        return True
+    try:
+        return output_of(("systemctl", "show", "--property=SystemState", "--value")).strip() == "stopping"
+    except OSError:
+        return False

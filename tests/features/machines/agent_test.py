@@ -1,0 +1,297 @@
+"""The workload agent of a machine, with a real leader: where its JWT comes from, and when it joins again."""
+
+import asyncio
+import json
+import shutil
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+import pytest_asyncio
+
+from caserver.client import Client, ClientError, ClientSettings
+from caserver.client.runtime import Runtime
+from caserver.client.servers import is_outage
+from caserver.client.state_file import write_state
+from caserver.common.join_string import MachineString, parse_invitation
+from caserver.errors import InvalidConfig
+from caserver.host.workload import joining
+from caserver.host.workload.access import credentials_of, leaf_hashes
+from caserver.host.workload.join_attempts import note_return
+from caserver.host.workload.machines.departure import is_shutting_down
+from caserver.host.workload.machines.jwts import jwt_of as read_jwt
+from caserver.host.workload.settings import read_settings
+from tests.contract.acl_world import guarded
+from tests.contract.revoking import read
+from tests.features.hosts.api_test import hosts
+from tests.features.hosts.joining_test import Machine, answering, invitation
+from tests.features.machines.rig import delete, jwt_of, readmit, set_up
+from tests.testkit.builders import jwts
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.judges.leaks import files_in, leaks
+from tests.unit.host.workload.restart_test import KNOWN
+
+STRING = MachineString(("ca1:8501",), (), "cloud")
+JWT = jwts.sign(jwts.claims_at(0))
+
+
+class Instance(Machine):
+    """A machine whose platform writes its JWT into a file."""
+
+    def __init__(self, world, directory, name="vm-1"):
+        super().__init__(world, directory)
+        self.name, self.jwt = name, directory / "jwt"
+        self.refresh()
+
+    def refresh(self):
+        self.jwt.write_text(jwt_of(self.world, self.name))
+
+    def settings(self, **flags):
+        return super().settings(**{"jwt_file": str(self.jwt)} | flags)
+
+    def start(self, address=None):
+        """Return the credentials of a new process."""
+        settings = self.settings()
+        access = joining.joined_access(settings.access, self.state)
+        call = Client(ClientSettings(address=address or self.servers[0])).call
+        return credentials_of(access, call, Runtime(clock=self.clock), lambda answer: note_return(settings, answer))
+
+    async def log_in(self, login):
+        """Return the name of the host for which the next token is."""
+        await self.world.clock.advance(31)  # the longest pause between two logins
+        login.refused(login._secret)
+        await asyncio.to_thread(login.token)
+        acl = self.world.log.state.acl
+        return acl.host(max(acl.tokens.values(), key=lambda each: each.create_index).subject).name
+
+
+@pytest_asyncio.fixture
+async def world():
+    async with guarded() as found:
+        await set_up(found)
+        yield found
+
+
+@pytest_asyncio.fixture
+async def machine(world, tmp_path):
+    found = Instance(world, tmp_path / "one")
+    assert await found.join(STRING)
+    return found
+
+
+async def test_a_machine_joins_once_and_then_needs_no_platform(world, machine):
+    (host,), jwt = await hosts(world), machine.jwt.read_text()
+    machine.jwt.unlink()
+
+    assert await machine.join(STRING) is None
+    assert await machine.log_in(machine.start()) == "cloud-vm-1"
+    assert (joining.host_id(machine.state), joining.former_host(machine.state)) == (host["ID"], "")
+    assert not leaks(files_in(machine.state), jwt)
+
+
+async def test_a_running_agent_asks_for_a_jwt_only_at_its_start(machine, caplog):
+    login = machine.start()
+    await machine.log_in(login)
+    machine.jwt.unlink()
+
+    await machine.log_in(login)
+
+    assert "jwt_file" not in caplog.text
+
+
+async def test_a_new_machine_string_changes_the_servers_and_keeps_the_host(world, machine):
+    before = await hosts(world)
+    for string in (MachineString(("ca9:8501",), (), "cloud", fixed=True), STRING):
+        await world.clock.advance(2)
+
+        assert await machine.join(string)
+
+        assert (machine.access.servers, machine.access.follows) == ((f"https://{string.servers[0]}",), not string.fixed)
+        assert ([each["ID"] for each in await hosts(world)], joining.former_host(machine.state)) == (
+            [before[0]["ID"]],
+            "",
+        )
+
+
+async def test_a_copy_of_the_disk_becomes_a_host_of_its_own_with_new_leaves(world, machine, tmp_path):
+    write_state(machine.state / "state", KNOWN)
+    copy = Instance(world, tmp_path / "copy", "vm-2")
+    shutil.copytree(machine.state, copy.state)
+
+    assert [await copy.log_in(copy.start()), await machine.log_in(machine.start())] == ["cloud-vm-2", "cloud-vm-1"]
+    assert {joining.host_id(each.state) for each in (machine, copy)} == {each["ID"] for each in await hosts(world)}
+    assert (copy.access.inherited, machine.access.inherited) == (leaf_hashes(KNOWN), ())
+    assert [len(each["Machines"]) for each in await hosts(world)] == [1, 1]
+
+
+async def test_a_host_with_a_join_string_moves_to_its_machine_and_keeps_working_if_that_fails(world, tmp_path):
+    machine = Instance(world, tmp_path)
+    await machine.join(await invitation(world))
+    former = joining.host_id(machine.state)
+    await world.clock.advance(2)
+    machine.jwt.write_text(jwt_of(world, service=None))
+    await machine.join(STRING)
+    assert (joining.host_id(machine.state).startswith(former), joining.former_host(machine.state)) == (True, "")
+
+    machine.refresh()
+
+    assert await machine.log_in(machine.start()) == "cloud-vm-1"
+    assert former in joining.former_host(machine.state)
+
+
+async def test_a_machine_without_its_key_is_told_the_remedy_and_returns_by_itself(world, machine):
+    (machine.state / "host.key").unlink()
+    login = machine.start()
+    with pytest.raises(ClientError, match="caserver hosts delete -rejoin cloud-vm-1"):
+        await machine.log_in(login)
+
+    read(await delete(world, f"host/{joining.host_id(machine.state)}?rejoin"))
+
+    assert await machine.log_in(login) == "cloud-vm-1"
+    assert sorted(each.name for each in machine.state.iterdir()) == ["host.key", "joined.json"]
+
+
+async def test_a_running_agent_of_a_barred_machine_returns_after_the_readmission_with_a_new_key(world, machine):
+    login, key = machine.start(), (machine.state / "host.key").read_text()
+    await machine.log_in(login)
+    caller = login.caller
+    read(await delete(world, f"host/{joining.host_id(machine.state)}"))
+    with pytest.raises(ClientError, match="an operator has barred cloud-vm-1"):
+        await machine.log_in(login)
+
+    await readmit(world)
+    machine.refresh()
+
+    assert await machine.log_in(login) == "cloud-vm-1"
+    assert ((machine.state / "host.key").read_text() != key, login.caller != caller) == (True, True)
+
+
+async def test_a_machine_whose_clock_is_behind_joins(world, tmp_path):
+    machine = Instance(world, tmp_path)
+    machine.clock = ManualClock(world.clock.now() - timedelta(seconds=50))
+
+    assert await machine.join(STRING)
+
+
+async def test_a_machine_that_cannot_store_its_key_takes_no_place(world, tmp_path):
+    machine = Instance(world, tmp_path)
+    machine.state.mkdir()
+    machine.state = machine.state / "file" / "state"
+    machine.state.parent.symlink_to("missing")
+
+    with pytest.raises(ClientError, match="cannot store the key"):
+        await machine.join(STRING)
+
+    assert await hosts(world) == []
+
+
+async def test_an_outage_of_the_servers_does_not_ask_the_platform_again_and_again(world, machine):
+    (machine.state / "host.key").unlink()
+    async with answering(503, {}) as (address, paths):
+        login = machine.start(address)
+        for _ in range(3):
+            await world.clock.advance(5)
+            with pytest.raises(ClientError) as failure:
+                await asyncio.to_thread(login.token)
+            machine.jwt.unlink(missing_ok=True)
+
+    assert (is_outage(failure.value), set(paths)) == (True, {"/v1/acl/join"})  # not the error of the missing file
+
+
+async def test_a_machine_string_needs_a_source_of_jwts(world, tmp_path):
+    with pytest.raises(ClientError, match="has a machine string, which needs a JWT"):
+        await Machine(world, tmp_path).join(STRING)
+
+
+# The JWT
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "{}",
+        "{}\r\n",
+        "\ufeff{}",
+        '"{}"',
+        "Bearer {}",
+        '{{"WebIdentityToken": "{}", "Expiration": "2027"}}',
+        '{{"access_token":"{}"}}',
+    ],
+)
+def test_a_jwt_is_found_as_platforms_print_it(tmp_path, form):
+    (file := tmp_path / "jwt").write_text(form.format(JWT))
+
+    assert [read_jwt(file), read_jwt(("cat", str(file)))] == [JWT, JWT]
+
+
+@pytest.mark.parametrize(
+    ("script", "text"),
+    [
+        ("true", "nothing"),
+        ("echo '<html>Not found</html>'", "has no JWT"),
+        (f"echo {JWT} {JWT}x", "several JWTs"),
+        (f"echo {JWT}{'a' * 17000}", "the limit is 16384"),
+        (f"echo {JWT}; echo no credentials, {JWT} >&2; exit 3", "exit code 3.*no credentials"),
+        ("yes", "more than 64 KiB"),
+    ],
+    ids=["silent", "no JWT", "two", "long", "failed", "endless"],
+)
+def test_a_command_without_one_jwt_gets_a_clear_error_that_shows_no_jwt(script, text):
+    with pytest.raises(ClientError, match=text) as failure:
+        read_jwt(("sh", "-c", script))
+
+    assert JWT.rpartition(".")[2] not in str(failure.value)
+
+
+# The string and the settings
+
+
+@pytest.mark.parametrize("string", [STRING, MachineString(("[::1]:1", "b:2"), ("0a", "1b"), "A_b-1", fixed=True)])
+def test_a_machine_string_is_found_in_the_output_of_its_command(string):
+    assert [
+        parse_invitation(each.format(string.reveal())) for each in ("{}\r\n", json.dumps({"Join": "{}"})[1:-1])
+    ] == [string] * 2
+    with pytest.raises(ValueError, match="cut or changed"):
+        parse_invitation(string.reveal().replace("/", "/x", 1))
+    with pytest.raises(ValueError, match="a join string and a machine string"):
+        parse_invitation(f"{string.reveal()} caserver-join-1/x")
+
+
+def settings_of(**flags):
+    return read_settings([], client=ClientSettings(), flags=flags, workloads={"web": {"directory": "/run/web"}})
+
+
+def test_an_ephemeral_machine_keeps_its_name_and_is_no_sidecar():
+    found = settings_of(state_dir="/state", jwt_command="cat '/a b'", ephemeral=True)
+
+    assert found.access.credentials == replace(
+        settings_of(state_dir="/state").access.credentials, jwts=("cat", "/a b"), departs=True
+    )
+    assert (found.holder, found.ephemeral) == ("", False)
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        ({"jwt_file": "/jwt"}, "jwt_file.*needs state_dir"),
+        ({"state_dir": "/s", "jwt_file": "/jwt", "jwt_command": "true"}, "cannot be used together"),
+        ({"state_dir": "/s", "jwt_command": "true | cat"}, "needs a shell"),
+        ({"state_dir": "/s", "jwt_command": "no-such-program"}, "there is no program"),
+        ({"state_dir": "/s", "jwt_file": JWT}, "jwt_file"),
+        ({"state_dir": "/s", "ephemeral": True}, "a host that joins"),
+    ],
+)
+def test_wrong_settings_are_refused(flags, text):
+    with pytest.raises(InvalidConfig, match=text) as failure:
+        settings_of(**flags)
+
+    assert JWT not in str(failure.value)
+
+
+@pytest.mark.parametrize(("script", "expected"), [("echo stopping", True), ("echo running", False), ("exit 1", False)])
+def test_under_systemd_a_machine_leaves_only_at_its_shutdown(tmp_path, monkeypatch, script, expected):
+    (tmp_path / "systemctl").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    assert [is_shutting_down({"INVOCATION_ID": "1"}), is_shutting_down({})] == [expected, True]
