@@ -73,6 +73,8 @@ ROWS = (
     Row("invite", "acl join-token create", "hosts"),
     *_family("hosts", "acl host", "hosts", "list update delete prune"),
     Row("hosts read", "", "hosts"),
+    Row("barred", "", "bars", is_listing=True),
+    Row("readmit", "", "bars"),
     Row("services", "connect ca leaves", "ca.status", is_listing=True),
     Row("services grants", "connect ca service list", "ca.grants", is_listing=True),
     Row("services set", "connect ca service set", "ca.grants"),

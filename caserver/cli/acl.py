@@ -49,11 +49,18 @@ class ACL:
         """The time of the latest answer, by the clock of the server."""
         return server_now(self._answer.headers) if self._answer else None
 
-    def call(self, failure: str, method: str, *path: str, document: Document | None = None) -> Any:
+    def call(
+        self,
+        failure: str,
+        method: str,
+        *path: str,
+        document: Document | None = None,
+        query: Mapping[str, str] | None = None,
+    ) -> Any:
         """Send one request and return the JSON answer; CommandFailed with ``failure`` in front."""
         target = "/".join(("/v1/acl", *(quote(each, safe="") for each in path)))
         body = None if method == "GET" else b"" if document is None else json.dumps(document).encode()
-        self._answer = self._api.call(failure, method, target, body=body)
+        self._answer = self._api.call(failure, method, target, body=body, query=query)
         return self._answer.json()
 
     def leader(self) -> str:
@@ -108,15 +115,17 @@ class ACL:
                 return str(each.get("ID", ""))
         raise CommandFailed(f"{failure}: No such policy with name {name}")
 
-    def delete(self, kind: str, name: str) -> None:
+    def delete(
+        self, kind: str, name: str, query: Mapping[str, str] | None = None, *, is_missing: bool | None = None
+    ) -> None:
         """Delete the object of a kind, such as ``auth method``, by its ID or name.
 
-        A missing object is only a warning, because scripts repeat a deletion.
+        A missing object is only a warning, because scripts repeat a deletion. Without ``is_missing``, a read finds out.
         """
-        is_missing = self._is_missing(kind, name)
+        is_missing = self._is_missing(kind, name) if is_missing is None else is_missing
         if is_missing and kind == "token":
             self._refuse_secret(name)
-        self.call(f'Error deleting {kind} "{name}"', "DELETE", kind.replace(" ", "-"), name)
+        self.call(f'Error deleting {kind} "{name}"', "DELETE", kind.replace(" ", "-"), name, query=query)
         if is_missing:
             listing = f"caserver acl {kind.replace(' ', '-')} list"
             complain(f'Warning: there is no {kind} "{name}", so nothing was deleted; check it with `{listing}`')
@@ -128,8 +137,6 @@ class ACL:
     def _is_missing(self, kind: str, name: str) -> bool:
         """Whether the servers lack an object. After any other failure, the deletion reports the reason."""
         try:
-            if kind == "host":  # no route reads one host
-                return all(each.get("ID") != name.lower() for each in self.call("", "GET", "hosts"))
             self.call("", "GET", kind.replace(" ", "-"), name)
         except CommandFailed as exc:
             cause = exc.__cause__

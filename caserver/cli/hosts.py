@@ -7,6 +7,7 @@ import shlex
 import stat
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -23,12 +24,15 @@ from caserver.common.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
 _SILENT_AFTER = 3600  # seconds without a login; the servers count silent hosts in the same way
+_ONLY_JOIN_STRING = {"service", "host-name", "dns", "ip", "shared", "description", "uses", "ttl", "out"}  # flags
+_REJOIN = {"rejoin": "true"}
 _LISTING = "Failed to retrieve the list of hosts"
 _STATES = {
     "failing": (Colour.BAD, "the workload agent of the host reports an error."),
     "cloned": (Colour.WARNING, "several machines use the key of the host."),
     "silent": (Colour.WARNING, "the host has not logged in for more than an hour."),
     "behind": (Colour.WARNING, "the host has not confirmed the latest change of its certificates."),
+    "left": (Colour.GOOD, "the machine has shut down. Its host ends by itself, unless the machine starts again."),
     "ok": (Colour.GOOD, ""),
 }
 
@@ -53,6 +57,8 @@ def _host_rows(host: Document) -> list[tuple[str, object]]:
         return [*rows, ("Uses Left", host["Uses"])] if "Uses" in host else rows
     rows.append((_last_login(), go_time(host.get("LastProofTime", ""))))
     rows += [("Joined With", host["JoinedWith"])] if "JoinedWith" in host else []
+    rows += [("Machine", host["Principal"]["Value"])] if "Principal" in host else []
+    rows += [("Left, Ends", go_time(host["KeptUntil"]))] if "KeptUntil" in host else []
     machines = host.get("Machines", [])
     for each in machines[:1]:
         rows += [(name, each[name]) for name in ("Address", "Label", "Release") if each[name]]
@@ -86,6 +92,8 @@ def _state(host: Document, now: datetime | None) -> str:
     if not host["Joined"]:
         has_expired = (seconds_since(host.get("ExpirationTime"), now) or 0) > 0
         return "expired" if has_expired else "invited"
+    if "KeptUntil" in host:
+        return "left"
     if any(each["IsFailing"] for each in host.get("Problems", ())):
         return "failing"
     if len(host.get("Machines", ())) > 1:
@@ -137,6 +145,32 @@ def _join_token_request(acl: ACL) -> Document:
     return document
 
 
+def _invite(acl: ACL) -> None:
+    (_show_machine_string if "method" in acl.parsed.given else _create_join_token)(acl)
+
+
+def _show_machine_string(acl: ACL) -> None:
+    if others := sorted(acl.parsed.given.keys() & _ONLY_JOIN_STRING):
+        raise UsageError(
+            f"-method cannot be used with {'a host name' if others[0] == 'host-name' else '-' + others[0]}, because "
+            "binding rules give each machine its services, and its JWT gives its name"
+        )
+    method, servers = acl.parsed.text("method"), tuple(map(_checked_server, acl.parsed.texts("server")))
+    if not method:
+        raise UsageError("-method is empty; `caserver auth-methods` lists the auth methods")
+    found = acl.call("Failed to get the machine string", "GET", "machine-string", method)
+    if servers:
+        found["Join"] = _with_servers(found["Join"], servers)
+        _warn_of_names(servers, {each.lower().rstrip(".") for each in found["ServerNames"]})
+    _warn_of_owners(found)
+    acl.show(found, lambda each, _: each["Join"])
+    if acl.parsed.text("format") != "json":
+        complain(
+            "This machine string has no secret, and does not expire. Give it to `caserver install -join-file`, "
+            "with -jwt-command or -jwt-file."
+        )
+
+
 def _create_join_token(acl: ACL) -> None:
     document, servers = _join_token_request(acl), tuple(map(_checked_server, acl.parsed.texts("server")))
 
@@ -174,9 +208,9 @@ def _checked_server(address: str) -> str:
 def _with_servers(join: str, servers: tuple[str, ...]) -> str:
     from msgspec.structs import replace  # noqa: PLC0415 - as above
 
-    from caserver.common.join_string import parse_join  # noqa: PLC0415
+    from caserver.common.join_string import parse_invitation  # noqa: PLC0415
 
-    return replace(parse_join(join), servers=servers, fixed=True).reveal()
+    return replace(parse_invitation(join), servers=servers, fixed=True).reveal()
 
 
 def _invitation(host: Document, _meta: bool) -> str:  # noqa: FBT001
@@ -269,7 +303,16 @@ def _update_host(acl: ACL) -> None:
 
 def _delete_host(acl: ACL) -> None:
     host_id = _host_id(acl)
-    acl.delete("host", host_id)
+    may_rejoin, found = acl.parsed.switch("rejoin"), None
+    with suppress(CommandFailed):  # the deletion reports the reason
+        found = [each for each in acl.call("", "GET", "hosts") if each.get("ID") == host_id.lower()]
+    machine = next((each["Name"] for each in found or () if "Principal" in each), "")
+    acl.delete("host", host_id, _REJOIN if may_rejoin else None, is_missing=found == [])
+    if machine and may_rejoin:
+        complain("Note: the machine can join again with a JWT. Its former leaves stay valid until they expire.")
+        return
+    if machine:
+        complain(f"Note: the machine is barred. To let it join again, run: caserver readmit {machine}")
     complain(
         "Note: if the host had joined, its leaves stay valid until they expire. If it was stolen, run: "
         f"caserver connect ca revoke -host={host_id}"
@@ -305,7 +348,9 @@ def _prune_hosts(acl: ACL) -> None:
     hosts = [
         each
         for each in (acl.call(_LISTING, "GET", "hosts") if status["Silent"] else ())
-        if each["Joined"] and datetime.fromisoformat(each.get("LastProofTime", each["CreateTime"])).timestamp() < before
+        if each["Joined"]
+        and "KeptUntil" not in each
+        and datetime.fromisoformat(each.get("LastProofTime", each["CreateTime"])).timestamp() < before
     ]
     counted = f"{len(hosts)} of {status['Joined']} hosts"
     is_dry_run = acl.parsed.switch("dry-run")
@@ -329,8 +374,10 @@ def _prune_hosts(acl: ACL) -> None:
     if is_dry_run:
         return report(f"Would delete {counted}. Nothing was changed")
     for done, each in enumerate(hosts):
-        acl.call(f"Error after deleting {done} of these hosts; repeat the command", "DELETE", "host", each["ID"])
-    return report(f"Deleted {counted}. A machine that returns needs a new join string")
+        failure = f"Error after deleting {done} of these hosts; repeat the command"
+        acl.call(failure, "DELETE", "host", each["ID"], query=_REJOIN if "Principal" in each else None)
+    by_jwt = ", unless it joins with a JWT" if any("Principal" in each for each in hosts) else ""
+    return report(f"Deleted {counted}. A machine that returns needs a new join string{by_jwt}")
 
 
 _SELECT = (
@@ -345,9 +392,11 @@ COMMANDS = (
         "invite",
         "Create the join string with which a new host joins. The string contains a secret, the addresses of the servers, "
         "and the fingerprint of their CA. Give it to `caserver install -join-file` on the host. After the join, the host "
-        "logs in with a key of its own.",
+        "logs in with a key of its own.\n\n"
+        "With -method, print a machine string instead. It has no secret: any number of machines join with it, each with a "
+        "JWT of its platform. See `caserver help machines`.",
         "invite web-1 -service=web -service=db -out=web-1.join",
-        _create_join_token,
+        _invite,
         Flag(
             "service", "Service that runs on the host. Also allows NAME-sidecar-proxy.", Takes.VALUES, kind=Kind.SERVICE
         ),
@@ -377,6 +426,7 @@ COMMANDS = (
             "host:port",
             kind=Kind.ADDRESS,
         ),
+        Flag("method", "Auth method with a MachineClaim, for a machine string.", placeholder="name", kind=Kind.WORD),
         OUT,
         FORMAT[0],
         subject=Subject(
@@ -389,10 +439,16 @@ COMMANDS = (
     ),
     acl_command(
         "hosts delete",
-        "Delete a host with its tokens, or end an unused join string. The certificates of the host stay valid until they expire.",
+        "Delete a host with its tokens, or end an unused join string. The certificates of the host stay valid until they expire. "
+        "If the host has joined with a JWT, its machine is barred until you run `caserver readmit`.",
         "hosts delete web-1",
         _delete_host,
         *_SELECT,
+        Flag(
+            "rejoin",
+            "Do not bar the machine, so that it joins again by itself, as after it has lost its key.",
+            Takes.NOTHING,
+        ),
         FORMAT[0],
         subject=_HOST,
     ),

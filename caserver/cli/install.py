@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.agent import load
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.install_hsm import plan_hsm
+from caserver.cli.install_machine import machine_settings, machine_string, plan_machine_string
 from caserver.cli.install_proxy import plan_proxy
 from caserver.cli.install_wait import wait_for_cluster
 from caserver.cli.installed import Installed, joined_host
@@ -28,6 +29,7 @@ from caserver.cli.places import (
     DATA,
     LOGROTATE,
     LOGS,
+    MACHINE_STRING,
     RUNTIME,
     SECRET,
     SETTINGS,
@@ -38,7 +40,7 @@ from caserver.cli.places import (
 from caserver.cli.results import ADMIN_SHELL, HERE, SETUP_FORMAT, next_command
 from caserver.cli.seal_unit import plan_seal
 from caserver.cli.secret_files import key_ids, text_of
-from caserver.cli.workload import EXEC_FLAGS
+from caserver.cli.workload import EXEC_FLAGS, MACHINE_FLAGS
 from caserver.client import ClientError, ClientSettings
 from caserver.commands import with_short_names
 from caserver.common.text.fields import Secret
@@ -51,7 +53,7 @@ from caserver.server.internode.addresses import ServerAddress, add_peer_command
 from caserver.server.raft.storage.file_names import FIRST_STATE, MARKER_FILE
 
 if TYPE_CHECKING:
-    from caserver.common.join_string import JoinString
+    from caserver.common.join_string import Invitation, MachineString
     from caserver.host.workload.settings import Settings
     from caserver.server.config.agent_config import AgentConfig
 
@@ -64,7 +66,7 @@ _NO_START = Flag("no-start", "Neither enable nor start the server, for a recover
 _HOST = (
     Flag(
         "join-file",
-        "File with the join string, or - for standard input. Only the first run needs it.",
+        "File with the join string or the machine string, or - for standard input. Only the first run needs it.",
         placeholder="path",
         kind=Kind.READ,
     ),
@@ -104,6 +106,7 @@ _HOST = (
         kind=Kind.WORD,
     ),
     *EXEC_FLAGS,
+    *MACHINE_FLAGS,
 )
 _PLACES = frozenset({"directory", "socket"})
 _STANDARD_INPUT = "standard input"
@@ -316,19 +319,24 @@ def _quoted(text: str) -> str:
     return hcl_string(text)
 
 
-def _workload_file(machine: Machine, service: str, block: Mapping[str, str], ca_file: str) -> tuple[str, Settings]:
+def _workload_file(
+    machine: Machine, parsed: Parsed, block: Mapping[str, str], string: MachineString | None
+) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
     from caserver.common.settings.document import parse_hcl  # noqa: PLC0415 - few commands need it
     from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
 
-    found = machine.read(WORKLOAD)
+    found, service, ca_file = machine.read(WORKLOAD), parsed.text("service"), parsed.text("ca-file")
     text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{STATE}"\n'
     flags = {"state_dir": str(machine.at(STATE))} | ({"ca_file": str(Path(ca_file).absolute())} if ca_file else {})
     values = parse_hcl(WORKLOAD, text).values
     if values and values.get("state_dir") != STATE:
         raise CommandFailed(f'{WORKLOAD} lacks state_dir = "{STATE}"; edit that file, or move it away')
     paths = [str(machine.at(WORKLOAD))] if found else []
-    settings = read_settings(paths, client=ClientSettings(), flags=flags, workloads={service: block})
+    further = machine_settings(parsed, string, values)
+    settings = read_settings(paths, client=ClientSettings(), flags={**flags, **further}, workloads={service: block})
+    for key, value in further.items():
+        text = f"{text.rstrip()}\n{key:9} = {_quoted(value) if isinstance(value, str) else 'true'}\n"
     if ca_file:
         if values.get("ca_file", CA_FILE) != CA_FILE:
             raise CommandFailed(f"{WORKLOAD} names another ca_file; put the CA there, and leave out -ca-file")
@@ -367,21 +375,25 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     service, block = parsed.text("service"), _workload_block(parsed)
     machine.require(*_PRIVATE)
     invitation = _invitation(machine, parsed.text("join-file"))
-    text, settings = _workload_file(machine, service, block, parsed.text("ca-file"))
+    string = machine_string(invitation and invitation[0])
+    text, settings = _workload_file(machine, parsed, block, string)
     service = service_name(service)  # it may be a SPIFFE ID
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
         _plan_write_access(machine, service, key, block[key])
     machine.edit(WORKLOAD, text)
     _require_unit(machine, parsed.text("reload"))
-    joined = invitation is not None and _join(machine, *invitation, settings)
+    if string is not None:
+        plan_machine_string(machine, string)
+    joined = invitation is not None and string is None and _join(machine, *invitation, settings)
+    former_id = joined_host(machine)
     plan_proxy(machine, settings.access.client.proxy)
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run:
         _require_certificate(machine, service, block["directory"])
     machine.conclude(
         HostID=joined_host(machine),
-        Joined=STATE in machine.outcome.written,
+        Joined=STATE in machine.outcome.written or joined_host(machine) != former_id,
         Service=service,
         Directory=block.get("directory"),
         Socket=block.get("socket"),
@@ -396,7 +408,11 @@ def _refuse_control_characters(parsed: Parsed) -> None:
 
 def _workload_block(parsed: Parsed) -> dict[str, str]:
     """Return the settings of the service for workload.hcl, with absolute paths."""
-    block = {each.key: parsed.text(each.name) for each in _HOST if each.key and parsed.text(each.name)}
+    block = {
+        each.key: parsed.text(each.name)
+        for each in _HOST
+        if each.key and each not in MACHINE_FLAGS and parsed.text(each.name)
+    }
     if unit := parsed.text("reload"):
         if "exec" in block:
             raise UsageError("give either -reload or -exec")
@@ -406,21 +422,21 @@ def _workload_block(parsed: Parsed) -> dict[str, str]:
     return block | {key: str(Path(value).absolute()) for key, value in block.items() if key in _PLACES}
 
 
-def _invitation(machine: Machine, join_file: str) -> tuple[JoinString, str] | None:
+def _invitation(machine: Machine, join_file: str) -> tuple[Invitation, str] | None:
     """Return the join string, and its source for messages. Only a dry run, or a host that has joined, needs no string."""
-    from caserver.client.join_file import read_join  # noqa: PLC0415 - loads msgspec
-    from caserver.common.join_string import parse_join  # noqa: PLC0415
+    from caserver.client.join_file import read_invitation  # noqa: PLC0415 - loads msgspec
+    from caserver.common.join_string import parse_invitation  # noqa: PLC0415
     from caserver.host.workload.joining import has_joined  # noqa: PLC0415
 
     if join_file == "-":
         try:
-            return parse_join(read_text(None, may_be_empty=True)), _STANDARD_INPUT
+            return parse_invitation(read_text(None, may_be_empty=True)), _STANDARD_INPUT
         except ValueError as exc:
             raise CommandFailed(f"{_STANDARD_INPUT} {exc}; send it the output of `caserver invite`") from None
     if join_file:
         path = Path(join_file).absolute()
-        return read_join(path), str(path)
-    if not (machine.dry_run or has_joined(machine.at(STATE))):
+        return read_invitation(path), str(path)
+    if not (machine.dry_run or has_joined(machine.at(STATE)) or machine.at(MACHINE_STRING).exists()):
         raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
     return None
 
@@ -447,7 +463,7 @@ def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> N
     )
 
 
-def _join(machine: Machine, given: JoinString, source: str, settings: Settings) -> bool:
+def _join(machine: Machine, given: Invitation, source: str, settings: Settings) -> bool:
     """Join now, unless this is a dry run or the string was used here; return whether the host has a new key."""
     from caserver.host.workload.joining import former_host, join_with, was_applied  # noqa: PLC0415 - loads the certificate library
 
@@ -470,7 +486,10 @@ def _join(machine: Machine, given: JoinString, source: str, settings: Settings) 
 
 def _require_certificate(machine: Machine, service: str, directory: str) -> None:
     if not machine.at(f"{directory}/cert.pem").exists():
-        remedy = f"check that the join token names {service}, and read `journalctl -u {machine.unit}`"
+        source = (
+            "`caserver hosts` shows this host with" if machine.at(MACHINE_STRING).exists() else "the join token names"
+        )
+        remedy = f"check that {source} {service}, and read `journalctl -u {machine.unit}`"
         raise CommandFailed(f"{directory} has no certificate yet, and the agent keeps trying; {remedy}")
 
 
@@ -506,7 +525,8 @@ COMMANDS = (
         f"{BACKUPS} and {LOGS} with its rotation. If all servers run then, it waits for their first election. If the "
         "settings name an HSM, it lets the unit reach that.\n\n"
         f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
-        "it once for each service of the host. A new join string replaces the former one, so it must name all of them.\n\n"
+        "it once for each service of the host. A new join string replaces the former one, so it must name all of them. "
+        "With a machine string, the agent joins by a JWT of its platform, and keeps trying if that fails.\n\n"
         "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
         f"It never restarts a running server. After an upgrade or `caserver uninstall`, FOLDER may be {SETTINGS}.",
         example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "

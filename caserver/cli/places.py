@@ -16,5 +16,6 @@ LOGS = "/var/log/caserver"
 # The workload agent
 WORKLOAD = f"{SETTINGS}/workload.hcl"
 CA_FILE = f"{SETTINGS}/servers-ca.pem"
+MACHINE_STRING = f"{SETTINGS}/machine.join"
 STATE = "/var/lib/caserver-workload"
 RUNTIME = "/run/caserver"

@@ -48,12 +48,13 @@ _SECTIONS = (
     ("Join tokens", "acl host delete -id=ID", ("join-token",)),
     ("Hosts", "acl host delete -id=ID", ("host",)),
     ("Grants", "connect ca service delete NAME", ("grant",)),
-    ("Denials", "connect ca allow NAME", ("denial",)),
+    ("Denials", "connect ca allow NAME", ("denial", "bar")),  # only the record of edits names bars
 )
 # The same for objects that are gone, where the command of their section would not undo that.
 _GONE = {
     "grant": ("Deleted grants", "connect ca service set NAME, with the former flags"),
     "denial": ("Lifted denials", "connect ca deny NAME"),
+    "bar": ("Ended bars", "barred; revoke what has returned"),
 }
 _JOINED = ("server", LOGINS)  # kinds whose rows share a line
 _KINDS = [kind for _, _, kinds in _SECTIONS for kind in kinds]
@@ -242,9 +243,9 @@ def _section_lines(report: Any) -> Iterator[str]:
             gone = [each for each in shown if each["Change"] == "gone" and each["Kind"] in _GONE]
             if rest := [each for each in shown if each not in gone]:
                 yield from _section(f"{title}: {len(found) - len(gone)}", remedy, rest)
-            if gone:
-                heading, undo = _GONE[gone[0]["Kind"]]
-                yield from _section(f"{heading}: {len(gone)}", undo, gone)
+            for kind, (heading, undo) in _GONE.items():
+                if ended := [each for each in gone if each["Kind"] == kind]:
+                    yield from _section(f"{heading}: {len(ended)}", undo, ended)
     yield from [f"{'None:' if is_released() else 'The cluster has no'} {', '.join(empty)}"] if empty else ()
 
 

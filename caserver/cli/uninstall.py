@@ -75,7 +75,7 @@ PARTS = {
     "workload": Part(
         unit="caserver-workload",
         shipped={f"{places.UNITS}/caserver-workload.service": "caserver-workload.service"},
-        stored=(places.STATE, places.CA_FILE, places.WORKLOAD),
+        stored=(places.STATE, places.CA_FILE, places.MACHINE_STRING, places.WORKLOAD),
         settings=places.WORKLOAD,
         place_keys=("state_dir", "workload.*.directory"),
         farewell=_host_farewell,

@@ -47,6 +47,21 @@ EXEC_FLAGS = (
         kind=Kind.ADDRESS,
     ),
 )
+MACHINE_FLAGS = (
+    Flag(
+        "jwt-command",
+        "Command that prints a JWT of this machine's platform, for a machine string. It is started without a shell.",
+        key="jwt_command",
+        kind=Kind.COMMAND,
+    ),
+    Flag("jwt-file", "File with that JWT, in place of -jwt-command.", placeholder="path", kind=Kind.READ),
+    Flag(
+        "ephemeral",
+        "Tell the servers when this machine or sidecar shuts down, so that rotations no longer wait for it.",
+        takes=Takes.NOTHING,
+        key="ephemeral",
+    ),
+)
 _SERVICE = (
     Flag(
         "service", "Name of a service that runs on this host. Describe several services in a file.", kind=Kind.SERVICE
@@ -100,7 +115,7 @@ _AGENT = (
 _API = (
     Flag(
         "join-file",
-        "File with the join string of `caserver invite`. Needed once.",
+        "File with the join string or the machine string of `caserver invite`. Needed once.",
         placeholder="path",
         kind=Kind.READ,
     ),
@@ -110,6 +125,7 @@ _API = (
         placeholder="path",
         kind=Kind.WRITE,
     ),
+    *MACHINE_FLAGS,
     Flag(
         "http-addr",
         "Address of a server: host:port, a URL or unix:///path. The others are used when one fails. Also CASERVER_HTTP_ADDR.",
@@ -130,7 +146,14 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
 
     flags = {each.key: parsed.given[each.name] for each in (*_AGENT, *_API) if each.key and each.name in parsed.given}
     flags |= _paths(
-        parsed, {"ca_file": "ca-file", "token_file": "token-file", "join_file": "join-file", "state_dir": "state-dir"}
+        parsed,
+        {
+            "ca_file": "ca-file",
+            "token_file": "token-file",
+            "join_file": "join-file",
+            "state_dir": "state-dir",
+            "jwt_file": "jwt-file",
+        },
     )
     workload = _paths(parsed, {"directory": "out", "socket": "socket"})
     workload |= {each.key: parsed.text(each.name) for each in EXEC_FLAGS if parsed.text(each.name)}

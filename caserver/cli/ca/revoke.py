@@ -62,12 +62,15 @@ Each form replaces the root CA, so that services refuse the stolen leaves. Add -
 If the keys of the CA itself were stolen, use -all. To finish an interrupted revocation, use -continue."""
 # Beginnings of the warnings that every revocation has. Short names print them last, and all others at once.
 _OPEN, _AT_START = "connections that are open stay open", "programs that read roots only at their start"
+_FROM_LOGIN = "the token comes from a login"  # also printed last, because the thief may be back already
 _RESTART = (
     "for {}, no check has seen that the program dropped the old root.\n"
     "         To be sure, restart such programs. etcd and Mosquitto, for example, read roots only at their\n"
     "         start: until then they accept the stolen leaves, and reject new ones. See: caserver help stolen-host"
 )
-_VERB = re.compile(r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|eras)e?(?= )")  # in the steps of a report
+_VERB = re.compile(
+    r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|Block|eras)e?(?= )"
+)  # in the steps of a report
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 
 Send = Callable[[Mapping[str, str]], Report]
@@ -120,9 +123,10 @@ def _query(parsed: Parsed) -> dict[str, str]:
         raise UsageError(f"-{name} is empty; nothing has changed")
     if parsed.switch("leave-root") and name != "all":
         raise UsageError("-leave-root needs -all")
-    query = (
-        {} if name == "continue" else {name: value} | ({"leave-root": "true"} if parsed.switch("leave-root") else {})
-    )
+    if parsed.switch("bar") and name != "accessor-id":
+        raise UsageError("-bar needs -accessor-id; -host bars a machine that has joined with a JWT anyway")
+    switches = {each: "true" for each in ("leave-root", "bar") if parsed.switch(each)}
+    query = {} if name == "continue" else {name: value} | switches
     return query | ({"delivered": ",".join(parsed.texts("delivered"))} if "delivered" in parsed.given else {})
 
 
@@ -282,7 +286,7 @@ class Run:
             self._tell(_done(step))
         # Warn now: some warnings need action before the end, and an interruption would lose them.
         for each in [each for each in report["Warnings"] if each not in self._warnings]:
-            if each.startswith((_OPEN, _AT_START)) and not is_released():
+            if each.startswith((_OPEN, _AT_START, _FROM_LOGIN)) and not is_released():
                 self.postponed.append(each)
             else:
                 self._tell(warning(escaped(each)))
@@ -398,6 +402,7 @@ COMMANDS = (
         description="Make services refuse the leaves of a stolen host, token or key. The command deletes the host or token, "
         "rotates the root CA, and withdraws the old roots. Before each step, it waits until the other hosts have confirmed "
         "the previous step, and it names the hosts that fail. Repeat the command after a repair or an interruption. "
+        "A machine that has joined with a JWT stays barred until `caserver readmit`. "
         "If several hosts or tokens were stolen, delete all but one first: one revocation ends the leaves of all of them.\n\n"
         "The command cannot close open connections, and cannot reach programs that do not reload their roots. Below your "
         "company's root or with Vault, the root stays: the thief gets no new leaves, and the command says when the stolen "
@@ -413,6 +418,12 @@ COMMANDS = (
                 kind=Kind.SERVICE,
             ),
             Flag("accessor-id", "Accessor ID of a stolen token.", takes=Takes.ONE, placeholder="id", kind=Kind.WORD),
+            Flag(
+                "bar",
+                "With the token of a login: also refuse all JWTs of its subject, until `caserver readmit`. A subject may be "
+                "a whole role, whose honest users are then refused, too.",
+                takes=Takes.NOTHING,
+            ),
             Flag(
                 "all", "The keys of the CA were stolen: distrust and withdraw all present roots.", takes=Takes.NOTHING
             ),
