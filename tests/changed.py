@@ -45,6 +45,7 @@ TESTS = {
     "caserver/*restor* caserver/server/authority/post_quantum/*": "features/post_quantum/restore*",
     "caserver/server/authority/rotation/revocation*": _REVOCATION,
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
+    "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
     "caserver/server/authority/grants/*": "features/grants",
     "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py": f"{_SECRET} {_RELEASES}",
     "caserver/*seal* caserver/cli/secret_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",

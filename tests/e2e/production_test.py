@@ -5,16 +5,19 @@ The hosts get a wheel, or the .deb in ``TEST_PACKAGE``.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.testkit.builders import cloud_jwts
 from tests.testkit.manual import all_compared, blocks, section, steps
 from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import ROOT, wait_for
@@ -297,6 +300,40 @@ def test_the_files_and_commands_for_cloud_init_join_a_host(reader: Reader, site:
 
     assert admin.path("/run/caserver/shop/cert.pem").is_symlink()
     assert re.findall(r"\bshops(-?)", admin.run("caserver hosts"))[:1] == ["-"]
+
+
+def test_a_machine_joins_by_its_cloud_identity_and_leaves_only_at_its_shutdown(reader: Reader, site: Site) -> None:
+    """A script stands in for the command ``aws``, and the test's key for the URL of the cloud's keys."""
+    guide, admin, machine = "guides/machines.md", site["admin"], site["db"]
+    (path, command), *_ = re.findall(
+        r"(?s)- path: (\S+).*runcmd:\n +- >\n(.+?)```", section(f"{guide}#start-the-machines")
+    )
+    example, admission = blocks(f"{guide}#admit-the-machines")
+    for step in example:
+        reader.type(step)
+    admin.path("/root/aws.json").write_text(json.dumps(cloud_jwts.config_of("aws")))
+    for step in admission:
+        reader.type(step)
+    jwt = cloud_jwts.signed(cloud_jwts.aws("i-0a1b2c3d4e5f60718"), time.time(), life=900)
+    machine.attempt("systemctl disable --now postgresql postgresql@15-main; caserver uninstall -erase")
+    machine.path("/usr/local/bin/aws").write_text(f"#!/bin/sh\necho '{json.dumps({'WebIdentityToken': jwt})}'\n")
+    machine.path(path).write_text(admin.run("cat shop.machine"))
+
+    machine.run(f"chmod +x /usr/local/bin/aws; env -i PATH=$PATH {' '.join(command.split())}")
+
+    def state() -> str:
+        return re.search(r"aws-i-\S+ +\S+ +shop +(\w+)", admin.run("caserver hosts"))[1]
+
+    reader.follow(f"{guide}#check")
+    assert reader.attempt("db", reader.peers[0])[0] == 0  # as the service shop, at nginx
+    machine.run("systemctl stop caserver-workload")
+    assert state() == "ok"
+    machine.run("systemctl start caserver-workload")
+    machine.shut_down()
+    wait_for("the departure", lambda: state() == "left" or None)
+    machine.boot()
+    wait_for("the return", lambda: state() == "ok" or None)
+    all_compared("guides/machines.md")
 
 
 def test_all_units_return_after_a_power_loss(reader: Reader, site: Site) -> None:

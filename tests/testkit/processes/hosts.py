@@ -115,6 +115,14 @@ class Host:
         self._pid = int(answer)
         self.run("systemctl is-system-running --wait")
 
+    def shut_down(self) -> None:
+        """Stop all units in their order, as ``poweroff`` does before the power goes."""
+        target = "[Unit]\\nDefaultDependencies=no\\nAllowIsolate=yes\\n"
+        self.run(
+            f"printf '{target}' > /run/systemd/system/shutdown.target; systemctl daemon-reload; "
+            "systemctl start --no-block --job-mode=replace-irreversibly shutdown.target"
+        )
+
     def path(self, name: str) -> Path:
         """Return the way from the test to a file of the host."""
         return Path(f"/proc/{self._pid}/root", name.removeprefix("/"))
