@@ -65,6 +65,7 @@ ROOMS = {
         "settings",
         "join_string",
         "pod_times",
+        "command_output",
         "programs",
         "file_marks",
         "files",

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from caserver.common.text.complaints import complaint
 from caserver.common.text.fields import Secret
 from caserver.server.keys.keyring import decode_secret
-from caserver.server.keys.sealed_secret.complaints import complaint
 from caserver.server.keys.sealed_secret.lines import key_id, sealed_bytes
 from caserver.server.keys.sealed_secret.sealing import SealFailed, Sealing, opened, sealed
 from caserver.server.keys.sealed_secret.users import foreign_writer

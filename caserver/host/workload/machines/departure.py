@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.host.workload.machines.output import output_of
+from caserver.common.command_output import NoOutput, run
 
 PATH = "/v1/acl/leave"
+_TIMEOUT = 5.0  # seconds
 
 
 def is_shutting_down(environ: Mapping[str, str]) -> bool:
@@ -18,6 +19,9 @@ def is_shutting_down(environ: Mapping[str, str]) -> bool:
     if "INVOCATION_ID" not in environ:
         return True
     try:
-        return output_of(("systemctl", "show", "--property=SystemState", "--value")).strip() == "stopping"
-    except OSError:
+        return (
+            run(("systemctl", "show", "--property=SystemState", "--value"), b"", timeout=_TIMEOUT).strip()
+            == b"stopping"
+        )
+    except (NoOutput, OSError):
         return False

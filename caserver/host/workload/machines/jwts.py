@@ -6,12 +6,13 @@ import re
 from pathlib import Path
 
 from caserver.client.client import ClientError
+from caserver.common.command_output import NoOutput, run
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.host.workload.machines import JWTSource
-from caserver.host.workload.machines.output import output_of
 from caserver.pki.jws import TOKEN_MAX
 
 _JWT = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]+", re.ASCII)
+_TIMEOUT = 20.0  # seconds for the command
 
 
 def jwt_of(source: JWTSource) -> str:
@@ -39,8 +40,9 @@ def _file(path: Path) -> str:
 
 def _command(command: tuple[str, ...]) -> str:
     try:
-        return output_of(command)
-    except OSError as exc:
+        return run(command, b"", timeout=_TIMEOUT).decode(errors="replace")
+    except (NoOutput, OSError) as exc:
+        said = f"; it said: {exc.said}" if isinstance(exc, NoOutput) and exc.said else ""
         raise ClientError(
-            f"jwt_command: {_JWT.sub('(a JWT)', str(exc))}", "correct the command; the agent tries again"
+            f"jwt_command ({command[0]}) {exc}{said}", "correct the command; the agent tries again"
         ) from None

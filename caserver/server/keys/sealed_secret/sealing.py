@@ -106,15 +106,16 @@ def _shows(output: bytes, secret: Secret) -> bool:
 
 
 def _run(name: str, words: Sequence[str], given: bytes, sealing: Sealing, is_cancelled: Callable[[], bool]) -> bytes:
-    from caserver.server.keys.sealed_secret import command, users  # noqa: PLC0415 - only a sealed secret needs them
+    from caserver.common import command_output  # noqa: PLC0415 - only a sealed secret needs them
+    from caserver.server.keys.sealed_secret import users  # noqa: PLC0415
 
     user = users.service_user(sealing.data_dir)
     if os.geteuid() == 0 and (fault := users.foreign_writer(sealing.sources, user.pw_uid if user else 0)):
         raise SealFailed(f"root does not run {name}, because {fault}")
     who = f"{name} ({words[0]}, as the user {user.pw_name})" if user else f"{name} ({words[0]})"
     try:
-        return command.run(words, given, timeout=sealing.timeout, user=user, is_cancelled=is_cancelled)
-    except command.NoOutput as exc:
+        return command_output.run(words, given, timeout=sealing.timeout, user=user, is_cancelled=is_cancelled)
+    except command_output.NoOutput as exc:
         raise SealFailed(f"{who} {exc}", exc.said) from None
     except OSError as exc:  # such as too many open files
         raise SealFailed(f"{who} cannot run: {exc.strerror}") from None

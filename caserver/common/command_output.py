@@ -1,4 +1,7 @@
-"""Runs one command of the operator, with limits for its time and its output. Input and output pass only through pipes."""
+"""Runs one command of the operator, with limits for its time and its output. Input and output pass only through pipes.
+
+The output is a secret, such as an opened cluster secret or a JWT.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from typing import Any
 
 from caserver.common.environment import SystemClock
 from caserver.common.programs import missing_problem, start_problem
-from caserver.server.keys.sealed_secret.complaints import complaint
+from caserver.common.text.complaints import complaint
 
 OUTPUT_MAX = 64 << 10  # bytes; a secret that a TPM has sealed takes about 1 KiB
 _POLL = 0.02  # seconds
@@ -69,7 +72,7 @@ def run(
 
 
 def _forbid_core_dumps() -> None:
-    """Keep the plain secret in this process, and in the command, from reaching a disk after a crash."""
+    """Keep the secret in this process, and in the command, from reaching a disk after a crash."""
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
 
