@@ -25,6 +25,7 @@ from tests.contract.acl_world import guarded
 from tests.contract.revoking import read
 from tests.features.hosts.api_test import hosts
 from tests.features.hosts.joining_test import Machine, answering, invitation
+from tests.features.logins.api_test import post
 from tests.features.machines.rig import delete, jwt_of, readmit, set_up
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.fakes import ManualClock
@@ -115,13 +116,32 @@ async def test_a_new_machine_string_changes_the_servers_and_keeps_the_host(world
 
 async def test_a_copy_of_the_disk_becomes_a_host_of_its_own_with_new_leaves(world, machine, tmp_path):
     write_state(machine.state / "state", KNOWN)
-    copy = Instance(world, tmp_path / "copy", "vm-2")
-    shutil.copytree(machine.state, copy.state)
+    copy = copy_of(machine, tmp_path)
 
     assert [await copy.log_in(copy.start()), await machine.log_in(machine.start())] == ["cloud-vm-2", "cloud-vm-1"]
     assert {joining.host_id(each.state) for each in (machine, copy)} == {each["ID"] for each in await hosts(world)}
     assert (copy.access.inherited, machine.access.inherited) == (leaf_hashes(KNOWN), ())
     assert [len(each["Machines"]) for each in await hosts(world)] == [1, 1]
+
+
+def copy_of(machine, directory):
+    copy = Instance(machine.world, directory / "copy", "vm-2")
+    shutil.copytree(machine.state, copy.state)
+    return copy
+
+
+async def test_the_key_in_an_image_becomes_no_host_after_the_original_has_ended(world, machine, tmp_path):
+    token = await asyncio.to_thread(machine.start().token)
+    read(await post(world, "/v1/acl/leave", token=token.reveal()))
+    world.clock.set_wall(4 * 86400)
+    await world.clock.advance(2 * 3600)  # until the leader believes its clock, and has cleaned up
+    assert await hosts(world) == []
+    copy = copy_of(machine, tmp_path)
+
+    assert await copy.log_in(copy.start()) == "cloud-vm-2"
+
+    assert (copy.state / "host.key").read_text() != (machine.state / "host.key").read_text()
+    assert [each["ID"] for each in await hosts(world)] == [joining.host_id(copy.state)]
 
 
 async def test_a_host_with_a_join_string_moves_to_its_machine_and_keeps_working_if_that_fails(world, tmp_path):

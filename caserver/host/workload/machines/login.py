@@ -20,6 +20,7 @@ from caserver.client.servers import is_outage
 from caserver.common.environment import Clock
 from caserver.host.workload.machines import JWTSource
 from caserver.host.workload.machines.jwts import jwt_of
+from caserver.pki.host_proof import credential_of
 
 _NAME = "a JWT"  # in the place of the join token that names a key file
 _JWT_KEPT = 30.0  # seconds; while the servers are down, each attempt would otherwise ask the platform
@@ -30,8 +31,10 @@ _log = logging.getLogger("caserver.client")
 class _JWTProofs(Proofs):
     """Proofs with a JWT in place of a join token."""
 
-    def __init__(self, call: Call, clock: Clock, auth_method: str, jwt: str) -> None:
+    def __init__(self, call: Call, clock: Clock, auth_method: str, jwt: str, present: StoredKey | None) -> None:
+        """The servers compare the ``present`` key with the JWT, but never make it a new host: an image may contain it."""
         super().__init__(call, clock)
+        self._former = {"former": credential_of(present.key).hex()} if present else {}
         self._members = {"AuthMethod": auth_method, "BearerToken": jwt}
         self.refusal = "the servers have refused the JWT"  # the answer to the latest proof with the JWT
 
@@ -103,7 +106,7 @@ class MachineLogin(HostLogin):
     def _with_jwt(self, call: Call, present: StoredKey | None) -> Joined:
         if self._clock.monotonic() >= self._unanswered[1]:
             self._unanswered = jwt_of(self._source), self._clock.monotonic() + _JWT_KEPT
-        proofs = _JWTProofs(call, self._clock, self._auth_method, self._unanswered[0])
+        proofs = _JWTProofs(call, self._clock, self._auth_method, self._unanswered[0], present)
         try:
             found = present and (present, proofs.send(present, _NAME))
         except UnknownHost:

@@ -131,7 +131,7 @@ class Hosts:
         now = self._writes.now
         try:
             credential, proved_at, machine = checked_proof(request.proof.reveal(), now)
-            new = self._new_host(state, caller, request, credential)
+            new = self._new_host(state, caller, request, credential, machine["former"])
             former = new or self._former(state, caller, request, credential, proved_at)
         except NotVerified as exc:
             refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
@@ -154,7 +154,10 @@ class Hosts:
         )
         return SetHost(caller.request_id, now, host, b"" if new else former.credential, former.modify_index, token)
 
-    def _new_host(self, state: CAState, caller: Caller, request: Join, credential: bytes) -> Host | None:
+    def _new_host(self, state: CAState, caller: Caller, request: Join, credential: bytes, former: str) -> Host | None:
+        """A key that calls itself the former key only asks whether it is still a host. Other disks may have it, too."""
+        if former == credential.hex() and credential not in state.acl.hosts:
+            return None
         try:
             return new_host(self._jwts, state, request, credential, self._writes.now)
         except NotVerified as exc:
