@@ -144,6 +144,17 @@ async def test_the_key_in_an_image_becomes_no_host_after_the_original_has_ended(
     assert [each["ID"] for each in await hosts(world)] == [joining.host_id(copy.state)]
 
 
+async def test_a_copy_that_is_refused_at_first_says_so_and_joins_later(world, machine, tmp_path, caplog):
+    copy = copy_of(machine, tmp_path)
+    copy.jwt.write_text(jwt_of(world, "vm-2", service=None))  # no binding rule matches
+    login = copy.start()
+    assert (await copy.log_in(login), "may be a copy" in caplog.text) == ("cloud-vm-1", True)
+
+    copy.refresh()
+
+    assert await copy.log_in(login) == "cloud-vm-2"
+
+
 async def test_a_host_with_a_join_string_moves_to_its_machine_and_keeps_working_if_that_fails(world, tmp_path):
     machine = Instance(world, tmp_path)
     await machine.join(await invitation(world))

@@ -12,7 +12,7 @@ from math import inf
 from pathlib import Path
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.host_keys import StoredKey, adopt, usable_keys
+from caserver.client.host_keys import StoredKey, adopt, pending_keys, usable_keys
 from caserver.client.host_proofs import Joined, Proofs, UnknownHost
 from caserver.client.login import Call, HostLogin
 from caserver.client.runtime import Runtime
@@ -44,6 +44,10 @@ class _JWTProofs(Proofs):
         except UnknownHost as exc:
             self.refusal = exc.text if join_token else self.refusal
             raise
+
+    def resume(self, key_file: Path, join_token: str, host: str) -> Joined | None:
+        """Try only the pending keys. The present key of a copied disk works, too, but is no result of this join."""
+        return self._accepted(pending_keys(key_file, join_token), join_token, host)
 
     def _invitation(self, join_token: str) -> Mapping[str, str]:
         return self._members if join_token else {}
