@@ -13,6 +13,7 @@ from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.runtime import Runtime
 from caserver.client.servers import is_outage
 from caserver.client.state_file import write_state
+from caserver.common.files import DRAFT
 from caserver.common.join_string import MachineString, parse_invitation
 from caserver.errors import InvalidConfig
 from caserver.host.workload import joining
@@ -151,6 +152,18 @@ async def test_a_copy_that_is_refused_at_first_says_so_and_joins_later(world, ma
     assert (await copy.log_in(login), "may be a copy" in caplog.text) == ("cloud-vm-1", True)
 
     copy.refresh()
+
+    assert await copy.log_in(login) == "cloud-vm-2"
+
+
+async def test_a_copy_that_could_not_store_its_new_key_does_not_go_back_to_the_copied_one(machine, tmp_path):
+    copy = copy_of(machine, tmp_path)
+    (obstacle := copy.state / f"host.key{DRAFT}").mkdir()
+    login = copy.start()
+    with pytest.raises(ClientError, match="cannot store the key"):
+        await copy.log_in(login)
+
+    obstacle.rmdir()
 
     assert await copy.log_in(login) == "cloud-vm-2"
 
