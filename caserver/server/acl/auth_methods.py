@@ -193,9 +193,9 @@ def _leeway(nanoseconds: int, default: float) -> float:
 
 def values_of(claims: Mapping[str, object], config: JWTConfig) -> Values:
     """Return the claims that the configuration names; NotVerified if one has no text."""
-    texts = {name: _text(value, claim) for claim, name, value in _found(claims, config.claim_mappings)}
+    texts = {name: text_of(value, claim) for claim, name, value in _found(claims, config.claim_mappings)}
     lists = {
-        name: tuple(_text(each, claim) for each in (value if isinstance(value, list) else [value]))
+        name: tuple(text_of(each, claim) for each in (value if isinstance(value, list) else [value]))
         for claim, name, value in _found(claims, config.list_claim_mappings)
     }
     return Values(texts, lists)
@@ -220,7 +220,7 @@ def parts_of(path: str) -> list[str]:
 
 def claim_text(claims: Mapping[str, object], path: str) -> str:
     """Return one claim; empty if it is missing, and NotVerified if it has no text."""
-    return "".join(_text(value, path) for _, _, value in _found(claims, {path: ""}))
+    return "".join(text_of(value, path) for _, _, value in _found(claims, {path: ""}))
 
 
 def _member(value: object, name: str) -> object:
@@ -229,7 +229,8 @@ def _member(value: object, name: str) -> object:
     return value.get(name) if isinstance(value, dict) else None
 
 
-def _text(value: object, claim: str) -> str:
+def text_of(value: object, claim: str) -> str:
+    """Return the value of a claim as text; NotVerified if it has none."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int) and abs(value) < _INTEGER_MAX:

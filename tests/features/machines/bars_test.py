@@ -1,12 +1,14 @@
 """A revoked machine or a barred subject gets nothing with any JWT, until an operator readmits it."""
 
 import asyncio
+import time
 
 import pytest
 import pytest_asyncio
 from immutables import Map
 from msgspec.structs import replace
 
+from caserver.server.acl.machines.principals import Explained, require_unbarred
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.removals import BARS_MAX, bars_of, removals_of, with_removals
 from caserver.server.state.machine.state_machine import CAStateMachine
@@ -289,6 +291,15 @@ async def test_the_revocation_of_a_hosts_token_names_the_host(fleet, world):
 
 
 # Limits
+
+
+def test_a_jwt_with_a_long_list_does_not_hold_up_the_leader():
+    claims, began = {"iss": jwts.ISSUER, "groups": list(range(10_000))}, time.process_time()
+
+    with pytest.raises(Explained):
+        require_unbarred(claims, {Principal(jwts.ISSUER, "/groups/0", "0"): Bar("", 1)})
+
+    assert time.process_time() - began < 2  # 0.05 s; a lookup for each item takes ten seconds
 
 
 def with_many(state, readmitted):

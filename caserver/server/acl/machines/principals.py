@@ -8,7 +8,7 @@ from contextlib import suppress
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.pki.jws import NotVerified
-from caserver.server.acl.auth_methods import claim_text, parts_of
+from caserver.server.acl.auth_methods import claim_text, parts_of, text_of
 from caserver.server.acl.machines.clouds import cloud_of
 from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal
 
@@ -37,12 +37,12 @@ def principal_of(claims: Mapping[str, object], config: JWTConfig) -> Principal:
     A JWT without the machine claim is refused. Otherwise a barred machine could request a JWT that omits the claim.
     """
     if not config.machine_claim:
-        return _principal(claims, SUBJECT_CLAIM)
+        return _principal(config.bound_issuer, SUBJECT_CLAIM, claims.get(SUBJECT_CLAIM, ""))
     cloud, claim = cloud_of(config.bound_issuer), usual_form(config.machine_claim)
-    if not claim_text(claims, claim):
+    if not (value := claim_text(claims, claim)):
         remedy = cloud.without_claim if cloud else "correct the issuer, or MachineClaim of the auth method"
         raise Explained(f"the JWT lacks the claim {printable(claim)}, which names the machine; {remedy}")
-    found = _principal(claims, claim)
+    found = _principal(config.bound_issuer, claim, value)
     if found.value.startswith(_SERVICE_ACCOUNT) or (cloud and not cloud.machine.fullmatch(found.value)):
         raise Explained(
             f'its claim {printable(claim)} is "{printable(found.value)}", which several machines can share; '
@@ -51,11 +51,10 @@ def principal_of(claims: Mapping[str, object], config: JWTConfig) -> Principal:
     return found
 
 
-def _principal(claims: Mapping[str, object], claim: str) -> Principal:
-    issuer = str(claims.get("iss", ""))
+def _principal(issuer: str, claim: str, given: object) -> Principal:
     if claim == SUBJECT_CLAIM:
-        return Principal(issuer, claim, str(claims.get(claim, ""))[:SUBJECT_MAX])
-    cloud, value = cloud_of(issuer), claim_text(claims, claim)
+        return Principal(issuer, claim, str(given)[:SUBJECT_MAX])
+    cloud, value = cloud_of(issuer), text_of(given, claim)
     return Principal(issuer, claim, value.lower() if cloud and cloud.ignores_case else value)
 
 
@@ -84,4 +83,4 @@ def _principals(claims: Mapping[str, object]) -> Iterator[Principal]:
             left += (([*parts, str(name)], each) for name, each in members)
         else:
             with suppress(NotVerified):  # no bar has such a value
-                yield _principal(claims, _path(parts))
+                yield _principal(str(claims.get("iss", "")), _path(parts), value)
