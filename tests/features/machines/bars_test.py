@@ -99,6 +99,15 @@ async def test_a_bar_outlasts_its_auth_method_and_the_spelling_of_its_claim(flee
     assert [(await join(world, jwt_of(world, vm=each), method="new")).status for each in ("vm-1", "vm-2")] == [403, 200]
 
 
+async def test_the_revocation_of_a_pruned_host_says_that_it_bars_no_machine(fleet, world):
+    (_, _, pruned), (_, _, present) = await joined(world), await joined(world, "vm-2")
+    read(await delete(world, f"host/{pruned.id}?rejoin"))
+
+    reports = [read(await fleet.ask({"host": each.id})) for each in (pruned, present, present)]
+
+    assert ["bars no machine" in str(each["Warnings"]) for each in reports] == [True, False, False]
+
+
 async def test_a_plan_bars_nobody(fleet, world):
     key, _, host = await joined(world)
 

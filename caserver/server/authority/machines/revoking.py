@@ -61,6 +61,8 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
     """Say how the thief may get in again with a JWT. ``state`` is that before the request."""
     if (principal := _barred_by(state, stolen)) is not None:
         return _ways_around(state, principal)
+    if stolen.kind == "host":
+        return _after_deletion(state, stolen)
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if token and token.auth_method == HOST_METHOD:
         host = state.acl.host(token.subject)
@@ -77,6 +79,19 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
         (
             f"{_FROM_LOGIN}, and its subject {printable(login.value) or '(none)'} can log in again and get new leaves. "
             f"{_remedy(state, stolen, login)}"
+        )
+    ]
+
+
+def _after_deletion(state: CAState, stolen: Stolen) -> list[str]:
+    """The state forgets the machine of a deleted host, so the revocation of that host cannot bar the machine."""
+    has_machines = any(each.config.machine_claim for each in state.acl.auth_methods.values())
+    if stolen.name or state.acl.host(stolen.id) or not has_machines:
+        return []
+    return [
+        (
+            "this host was deleted before, so this revocation bars no machine. If the host had joined with a JWT, and "
+            "`caserver barred` lacks its machine, the thief can join again; revoke that new host, too"
         )
     ]
 
