@@ -15,10 +15,11 @@ from caserver.client.servers import is_outage
 from caserver.client.state_file import write_state
 from caserver.common.files import DRAFT
 from caserver.common.join_string import MachineString, parse_invitation
+from caserver.common.workers import DetachedWorkers
 from caserver.errors import InvalidConfig
 from caserver.host.workload import joining
 from caserver.host.workload.access import credentials_of, leaf_hashes
-from caserver.host.workload.join_attempts import note_return
+from caserver.host.workload.join_attempts import first_join, note_return
 from caserver.host.workload.machines.departure import is_shutting_down
 from caserver.host.workload.machines.jwts import jwt_of as read_jwt
 from caserver.host.workload.settings import read_settings
@@ -240,6 +241,20 @@ async def test_an_outage_of_the_servers_does_not_ask_the_platform_again_and_agai
             machine.jwt.unlink(missing_ok=True)
 
     assert (is_outage(failure.value), set(paths)) == (True, {"/v1/acl/join"})  # not the error of the missing file
+
+
+async def test_a_new_machine_waits_for_its_platform(world, tmp_path):
+    machine = Instance(world, tmp_path)
+    machine.jwt.unlink()
+    (file := tmp_path / "join").write_text(STRING.reveal())
+
+    class Clock(ManualClock):
+        async def sleep(self, _seconds):
+            machine.refresh()
+
+    await first_join(machine.settings(join_file=str(file)), Runtime(clock=Clock(world.clock.now())), DetachedWorkers())
+
+    assert [each["Name"] for each in await hosts(world)] == ["cloud-vm-1"]
 
 
 async def test_a_machine_string_needs_a_source_of_jwts(world, tmp_path):

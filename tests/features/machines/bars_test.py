@@ -145,6 +145,16 @@ async def test_a_second_readmission_repairs_one_by_a_wrong_clock(world):
     assert (await join(world, jwt_of(world))).status == 200
 
 
+async def test_a_leader_whose_clock_has_jumped_back_readmits_nobody(world):
+    read(await delete(world, f"host/{(await joined(world))[2].id}"))
+    (bar,) = await bars(world)
+    world.clock.set_wall(-3600)  # a readmission at this time would accept the stolen JWTs
+
+    answer = await delete(world, f"bar/{bar['ID']}")
+
+    assert ("clock" in answer.text, await bars(world)) == (True, [bar])
+
+
 async def test_only_a_management_token_readmits(world):
     read(await delete(world, f"host/{(await joined(world))[2].id}"))
     (bar,), token = await bars(world), await secret_of(world, 'acl = "read"\noperator = "write"')
@@ -184,6 +194,18 @@ async def test_a_restore_keeps_a_readmission_of_the_cluster_but_takes_none_from_
     read(await delete(world, f"host/{host.id}"))
     await restore(world, readmitted)
     assert [(await prove(world, key)).status, await ways_in(world)] == [403, [403] * 3]
+
+
+async def test_a_backup_from_between_two_bars_brings_no_login_back(world):
+    read(await delete(world, f"host/{(await joined(world))[2].id}"))
+    await readmit(world)
+    token = read(await log_in(world, jwt_of(world)))
+    backup = await save(world)
+    read(await delete(world, f"host/{(await joined(world))[2].id}"))
+
+    await restore(world, backup)
+
+    assert not await has_access(world, token)
 
 
 async def test_a_backup_brings_its_bars_into_a_cluster_that_has_the_machine(world):
