@@ -29,5 +29,5 @@ def notify(environ: Mapping[str, str], *facts: str) -> None:
         return
     if address.startswith("@"):  # an abstract name
         address = "\0" + address[1:]
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as connection, contextlib.suppress(OSError):
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as connection:
         connection.sendto("\n".join(facts).encode(), address)

@@ -1,6 +1,7 @@
 """How a server opens its secret, and checks its next start. The commands are real, and the test moves the clock."""
 
 import asyncio
+import resource
 from contextlib import asynccontextmanager
 
 import pytest
@@ -8,6 +9,7 @@ from structlog.testing import capture_logs
 
 from caserver.cli.secret_files import SecretFile
 from caserver.common.environment import InlineWorkers, SystemClock
+from caserver.common.net.service_manager import notify
 from caserver.common.text.fields import Secret
 from caserver.common.workers import DetachedWorkers
 from caserver.errors import ReloadFailed
@@ -41,9 +43,13 @@ class Server:
 
     def start(self):
         self.sealed = SealedSecret(
-            self.read(), read=self.read, clock=self.clock, threads=self._threads, tell=self.status.append
+            self.read(), read=self.read, clock=self.clock, threads=self._threads, tell=self._tell
         )
         return asyncio.ensure_future(self.sealed.at_start())
+
+    def _tell(self, status):
+        self.status.append(status)
+        notify({"NOTIFY_SOCKET": str(self.settings.with_name("notify"))}, f"STATUS={status}")
 
     @asynccontextmanager
     async def running(self):
@@ -187,3 +193,18 @@ def test_sigterm_stops_a_server_that_waits_for_its_command(server, service, tmp_
         assert cluster.stop(cluster.nodes[0], within=5) == 0
 
     wait_for("the end of the child", service.child_has_ended, within=5)
+
+
+async def test_a_check_without_a_free_file_descriptor_does_not_end_the_server(server):
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    async with server.running():
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+        try:
+            await server.clock.advance(INTERVAL)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        assert server.codes == ["SecretNotOpened"]
+
+        await server.clock.advance(120)
+
+        assert server.codes == []
