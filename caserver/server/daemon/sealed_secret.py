@@ -86,7 +86,7 @@ class SealedSecret:
             try:
                 fresh = await self._fresh()
                 try:
-                    return replace(fresh, cluster_secrets=await self._open(fresh)), ""
+                    return replace(fresh, cluster_secrets=await self._open(fresh, current.cluster_secrets)), ""
                 except SealFailed as exc:
                     if [*map(key_id, fresh.cluster_secrets)] != [*map(key_id, current.cluster_secrets)]:
                         raise InvalidConfig(f"cluster_secret: {exc}") from exc
@@ -122,13 +122,11 @@ class SealedSecret:
                 return
             config = self._stored
         try:
-            secrets = await self._open(config)
+            await self._open(config, current.cluster_secrets)
         except SealFailed as exc:
             _log.warning("the next start could not open the secret", reason=str(exc))
             return
-        if current.cluster_secrets and current.cluster_secrets[0] not in secrets:
-            self._fault = f"its settings lack key {key_id(current.cluster_secrets[0])}, which it uses"
-        elif had_fault:
+        if had_fault and not self._fault:
             _log.info("the secret can be opened again")
 
     async def _fresh(self) -> AgentConfig:
@@ -142,8 +140,8 @@ class SealedSecret:
     def _concerns_secret(self, exc: InvalidConfig) -> bool:
         return (BLOCK if self._stored.sealing is None else "cluster_secret") in exc.detail
 
-    async def _open(self, config: AgentConfig) -> tuple[Secret, ...]:
-        """Return the plain secrets of the settings, and note the verdict; SealFailed."""
+    async def _open(self, config: AgentConfig, in_use: tuple[Secret, ...] = ()) -> tuple[Secret, ...]:
+        """Return the plain secrets of the settings, and note the verdict; SealFailed. ``in_use`` are those in force."""
         lines, sealing, former = config.cluster_secrets, config.sealing, self._stored.sealing
         self._stored = config
         if sealing is None:
@@ -158,7 +156,8 @@ class SealedSecret:
             self._fault = exc.cause
             self._tell(verdict(fingerprint(lines, sealing), str(exc)))
             raise
-        self._fault = ""
+        lacks_key = in_use and in_use[0] not in secrets
+        self._fault = f"its settings lack key {key_id(in_use[0])}, which it uses" if lacks_key else ""
         self._tell(verdict(fingerprint(lines, sealing)) if any(map(is_sealed, lines)) else "")
         return secrets
 

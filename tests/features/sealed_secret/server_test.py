@@ -208,3 +208,12 @@ async def test_a_check_without_a_free_file_descriptor_does_not_end_the_server(se
         await server.clock.advance(120)
 
         assert server.codes == []
+
+
+async def test_a_reload_does_not_hide_a_file_that_lacks_the_secret_in_use(server):
+    async with server.running():
+        server.file.write([keygen()])
+
+        await server.sealed.at_reload(server.reloading.config)
+
+        assert "its settings lack key" in dict(server.sealed.problems())["SecretNotOpened"]
