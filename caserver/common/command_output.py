@@ -42,10 +42,11 @@ def run(
     timeout: float,
     user: pwd.struct_passwd | None = None,
     is_cancelled: Callable[[], bool] = bool,
+    is_secret: Callable[[str], bool] = lambda _: False,
 ) -> bytes:
     """Return the output of a command for the input ``given``; NoOutput. It blocks for at most ``timeout`` seconds.
 
-    The command has no terminal. The programs that it has started end with it.
+    The command has no terminal. The programs that it has started end with it. ``complaint`` explains ``is_secret``.
     """
     _forbid_core_dumps()
     with ExitStack() as stack:
@@ -67,7 +68,7 @@ def run(
     if code := 0 if cause else process.returncode:
         cause = f"failed with exit code {code}" if code > 0 else f"was ended by signal {-code}"
     if cause or not received[stdout].strip():
-        raise NoOutput(cause or "printed nothing", complaint(bytes(received[stderr])))
+        raise NoOutput(cause or "printed nothing", complaint(bytes(received[stderr]), is_secret))
     return bytes(received[stdout])
 
 

@@ -176,3 +176,14 @@ def test_root_runs_the_commands_as_the_user_of_the_server_and_without_its_variab
 
     with pytest.raises(SealFailed, match=r"\(sh, as the user nobody\) failed .* it said: nobody token=$"):
         sealed([SECRET], Sealing(command, command, 20.0, 600.0, data_dir=open_directory))
+
+
+@pytest.mark.parametrize("printer", ["fold -w 8", "fold -w 9 | sed 's/.*/| & |/'", "fold -w 36"], ids=range(3))
+def test_standard_error_shows_no_piece_of_a_wrapped_secret(service, printer):
+    (line,) = sealed([SECRET], service.sealing())
+    for verb in ("seal", "open"):
+        service.before(verb, f"{{ echo 'cannot use:'; echo {PLAIN} | {printer}; echo 'Try again.'; }} >&2; exit 1")
+
+    for convert, given in ((sealed, SECRET), (opened, line)):
+        with pytest.raises(SealFailed, match=r"it said: cannot use: \W*<redacted>\W* Try again\.$"):
+            convert([given], service.sealing())

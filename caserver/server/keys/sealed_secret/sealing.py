@@ -11,6 +11,7 @@ import hashlib
 import os
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
@@ -67,7 +68,9 @@ def _open(line: Secret, sealing: Sealing | None, is_cancelled: Callable[[], bool
     """Only the secret that was sealed passes: with another one, a server would start a CA that no backup fits."""
     if sealing is None:
         raise SealFailed(NO_COMMANDS)
-    output = _run("open_with", sealing.open_with, sealed_bytes(line), sealing, is_cancelled)
+    output = _run(
+        "open_with", sealing.open_with, sealed_bytes(line), sealing, key=key_id(line), is_cancelled=is_cancelled
+    )
     secret = Secret(output.strip().decode(errors="replace"))
     try:
         decode_secret(secret.reveal())
@@ -85,7 +88,7 @@ def _open(line: Secret, sealing: Sealing | None, is_cancelled: Callable[[], bool
 
 
 def _seal(secret: Secret, sealing: Sealing) -> Secret:
-    output = _run("seal_with", sealing.seal_with, secret.reveal().encode(), sealing, bool)
+    output = _run("seal_with", sealing.seal_with, secret.reveal().encode(), sealing, key=key_id(secret))
     if _shows(output, secret):
         raise SealFailed("seal_with printed the secret itself, or only encoded it; give a command that encrypts")
     line = sealed_line(secret, output)
@@ -105,7 +108,24 @@ def _shows(output: bytes, secret: Secret) -> bool:
     return False
 
 
-def _run(name: str, words: Sequence[str], given: bytes, sealing: Sealing, is_cancelled: Callable[[], bool]) -> bytes:
+def _has_id(key: str, text: str) -> bool:
+    """Recognize a secret by its ID, which also works at a start, when the secret is still unknown."""
+    try:
+        return key_id(Secret(text)) == key
+    except ValueError:
+        return False
+
+
+def _run(
+    name: str,
+    words: Sequence[str],
+    given: bytes,
+    sealing: Sealing,
+    *,
+    key: str,
+    is_cancelled: Callable[[], bool] = bool,
+) -> bytes:
+    """Return the output of a command; SealFailed. ``key`` is the ID of the secret that its errors must not show."""
     from caserver.common import command_output  # noqa: PLC0415 - only a sealed secret needs them
     from caserver.server.keys.sealed_secret import users  # noqa: PLC0415
 
@@ -114,7 +134,9 @@ def _run(name: str, words: Sequence[str], given: bytes, sealing: Sealing, is_can
         raise SealFailed(f"root does not run {name}, because {fault}")
     who = f"{name} ({words[0]}, as the user {user.pw_name})" if user else f"{name} ({words[0]})"
     try:
-        return command_output.run(words, given, timeout=sealing.timeout, user=user, is_cancelled=is_cancelled)
+        return command_output.run(
+            words, given, timeout=sealing.timeout, user=user, is_cancelled=is_cancelled, is_secret=partial(_has_id, key)
+        )
     except command_output.NoOutput as exc:
         raise SealFailed(f"{who} {exc}", exc.said) from None
     except OSError as exc:  # such as too many open files
