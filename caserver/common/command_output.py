@@ -11,8 +11,8 @@ import resource
 import selectors
 import signal
 import subprocess
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from io import FileIO
 from typing import Any
 
@@ -49,7 +49,7 @@ def run(
     The command has no terminal. The programs that it has started end with it. ``complaint`` explains ``is_secret``.
     """
     _forbid_core_dumps()
-    with ExitStack() as stack:
+    with _ending_later() as signals, ExitStack() as stack:
         (its_input, stdin), (stdout, its_output), (stderr, its_errors) = (_pipe(stack, user) for _ in range(3))
         try:
             process = subprocess.Popen(  # noqa: S603 - the operator's own command
@@ -62,7 +62,7 @@ def run(
             for each in (its_input, its_output, its_errors):
                 each.close()
             received = {stdout: bytearray(), stderr: bytearray()}
-            cause = _exchange(process.pid, stdin, given, received, timeout, is_cancelled)
+            cause = _exchange(process.pid, stdin, given, received, timeout, lambda: bool(signals) or is_cancelled())
         finally:
             _end(process)
     if code := 0 if cause else process.returncode:
@@ -70,6 +70,28 @@ def run(
     if cause or not received[stdout].strip():
         raise NoOutput(cause or "printed nothing", complaint(bytes(received[stderr]), is_secret))
     return bytes(received[stdout])
+
+
+@contextmanager
+def _ending_later() -> Iterator[list[int]]:
+    """Collect the signals that would end this process, and raise them after the block.
+
+    The command has its own session, so it would otherwise outlive us, with the secret and without a timeout.
+    """
+    caught: list[int] = []
+    fatal = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) == signal.SIG_DFL]
+    try:
+        for each in fatal:
+            signal.signal(each, lambda number, _: caught.append(number))
+    except ValueError:  # on another thread; its program handles the signals
+        fatal = []
+    try:
+        yield caught
+    finally:
+        for each in fatal:
+            signal.signal(each, signal.SIG_DFL)
+        for number in caught:
+            signal.raise_signal(number)
 
 
 def _forbid_core_dumps() -> None:

@@ -18,9 +18,9 @@ from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.file_names import MARKER_FILE
 from tests.contract.cli.install_test import AGENT, SECRET, System
-from tests.testkit.doubles.key_service import DOWN
+from tests.testkit.doubles.key_service import DOWN, HANGS
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.testkit.processes.cluster import agent_command, keygen
+from tests.testkit.processes.cluster import agent_command, keygen, wait_for
 
 SERVERS = ("ca1=127.0.0.1", "ca2=127.0.0.2", "ca3=127.0.0.3")
 DROP_IN = "etc/systemd/system/caserver.service.d/seal.conf"
@@ -294,3 +294,19 @@ def test_json_names_files_and_keys(plain, capsys):
     found = json.loads(capsys.readouterr().out)
     assert (found["Sealed"], found["Reloaded"], len(found["Files"])) == (True, False, 3)
     assert tuple(found["Keys"]) == known_keyring(load(plain / "ca1/agent.hcl")).key_ids
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_also_ends_a_hanging_command(service, number):
+    service.before("seal", HANGS)
+    with subprocess.Popen(["env", "--default-signal", *agent_command("keygen", *service.flags)]) as process:
+        wait_for("the command", lambda: service.child)
+
+        process.send_signal(number)
+
+    try:
+        assert process.returncode == -number
+        wait_for("the end of the child", service.child_has_ended, within=5)
+    finally:
+        if not service.child_has_ended():
+            os.kill(service.child, signal.SIGKILL)
