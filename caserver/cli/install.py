@@ -209,6 +209,18 @@ def _node_in(marker: str, config: AgentConfig) -> str:
     return str(document.get("node"))
 
 
+def _plan_secret(machine: Machine, config: AgentConfig) -> None:
+    """Keep the form of a present secret, so that a plain folder does not undo `secret seal`.
+
+    A sealed secret goes with its settings: those of the folder may have another key service, or none.
+    """
+    from caserver.server.keys.sealed_secret.lines import is_sealed  # noqa: PLC0415 - loads the certificate library
+
+    present = machine.read(SECRET)
+    if present is None or (machine.read(AGENT) is None and any(is_sealed(Secret(each)) for each in present.split())):
+        machine.file(SECRET, text_of(config.cluster_secrets), 0o600, shown="(secret)")
+
+
 def _as_installed(machine: Machine, config: AgentConfig) -> AgentConfig:
     """Return settings whose commands run as the user of the unit, whoever owns the folder."""
     from msgspec.structs import replace  # noqa: PLC0415 - few commands need it
@@ -291,8 +303,7 @@ def install_server(
     _plan_unit(machine, settings)
     if backup:  # before the settings, with which an empty server would create a CA
         _plan_backup(machine, backup)
-    if machine.read(SECRET) is None:  # a plain folder must not undo `secret seal`
-        machine.write(SECRET, text_of(config.cluster_secrets).encode(), 0o600, "", shown="(secret)")
+    _plan_secret(machine, config)
     paths = "\n".join(f"${{dir}}/{name} -> {path}" for name, path in _LAYOUT.items())
     machine.file(AGENT, text, 0o640, "root:caserver", shown=f"{folder}/agent.hcl, with these paths:\n{paths}")
     machine.apply(restart=False, start=start)

@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -310,3 +311,17 @@ def test_a_signal_also_ends_a_hanging_command(service, number):
     finally:
         if not service.child_has_ended():
             os.kill(service.child, signal.SIGKILL)
+
+
+def test_install_with_new_settings_replaces_a_secret_of_the_former_key_service(out, service, tmp_path):
+    system = System(tmp_path / "machine")
+    system.server(out / "ca1")
+    assert main(["secret", "unseal", f"-dir={out}"], {}) == 0
+    settings = out / "ca1/agent.hcl"
+    settings.write_text(re.sub(r"cluster_secret_seal \{[^}]*\}", "", settings.read_text()))
+    system.uninstall("server")
+    (system.root / AGENT).unlink()
+
+    system.server(out / "ca1")
+
+    assert (system.root / SECRET).read_text() == (out / "ca1/cluster_secret").read_text()
