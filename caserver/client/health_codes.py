@@ -53,8 +53,9 @@ CODES = {
     ),
     "SecretNotSealed": Code(
         "This server has the setting `cluster_secret_seal`, but a plain secret is in its settings or in its `data_dir`. "
-        "`doctor` shows a warning.",
-        "run caserver secret seal there, and delete a file cluster_secret in its data_dir; or remove the setting",
+        "From cluster level 4 on, `doctor` also names a server that lacks the setting while another has it. Both are warnings.",
+        "add cluster_secret_seal there, run caserver secret seal, and delete a file cluster_secret in its data_dir; or remove "
+        "the setting on all servers",
     ),
     "RevocationUnfinished": Code(
         "A [revocation](roots.md#revocation) has begun, but the old roots are still trusted. So the stolen leaves "

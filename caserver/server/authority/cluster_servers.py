@@ -50,11 +50,13 @@ class ClusterServers:
         certificates: Callable[[], Sequence[Expiry]],
         record: Callable[[Mapping[str, object]], None] = lambda _: None,
         degraded: Callable[[], Iterable[tuple[str, str]]] | None = None,
+        seals_secret: Callable[[], bool] = bool,
     ) -> None:
         """``problems`` returns code and reason of everything that degrades the CA here.
 
         ``certificates`` returns the expiry of this server's HTTPS certificate. ``record`` writes to the audit trail.
         ``degraded`` returns all problems of this server, if there are more than ``problems``.
+        ``seals_secret`` returns whether this server has commands to seal its secret.
         """
         self._log = log
         self._raft = raft
@@ -63,6 +65,7 @@ class ClusterServers:
         self._certificates = certificates
         self._record = record
         self._degraded = degraded or problems
+        self._seals_secret = seals_secret
         self.handlers: Handlers = {
             ReadServers: self._read,
             ReadCertificates: self._read_certificates,
@@ -89,7 +92,7 @@ class ClusterServers:
         return ForecastRead(tuple(self._certificates()))
 
     async def _read_problems(self, _caller: Caller, _request: ReadProblems) -> ProblemsRead:
-        return ProblemsRead(tuple(self._degraded()))
+        return ProblemsRead(tuple(self._degraded()), self._seals_secret())
 
     async def _add(self, request: AddPeer, _attempt: Attempt) -> PeersChanged:
         leadership, address = self._log.leadership, ServerAddress(request.host, request.port)

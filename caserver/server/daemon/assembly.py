@@ -234,6 +234,7 @@ def assemble(
         certificates=certificates,
         record=audit.changed_by_caller,
         degraded=lambda: [(each.code, each.reason) for each in health.readiness().degraded],
+        seals_secret=lambda: settings().sealing is not None,
     )
     dispatcher = Dispatcher(
         log,

@@ -1,6 +1,7 @@
 """How a server opens its secret, and checks its next start. The commands are real, and the test moves the clock."""
 
 import asyncio
+import json
 import resource
 from contextlib import asynccontextmanager
 
@@ -20,7 +21,7 @@ from caserver.server.daemon.sealed_secret import SealedSecret
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.key_service import DOWN, HANGS
 from tests.testkit.judges.leaks import leaks
-from tests.testkit.processes.cluster import Cluster, keygen, wait_for
+from tests.testkit.processes.cluster import Cluster, keygen, run_cli, wait_for
 
 PLAIN = keygen()
 INTERVAL = 600
@@ -217,3 +218,27 @@ async def test_a_reload_does_not_hide_a_file_that_lacks_the_secret_in_use(server
         await server.sealed.at_reload(server.reloading.config)
 
         assert "its settings lack key" in dict(server.sealed.problems())["SecretNotOpened"]
+
+
+@pytest.mark.slow
+def test_doctor_names_a_server_without_commands_while_another_is_sealed(server, service, tmp_path):
+    with Cluster(tmp_path / "cluster", ["n1", "n2"], secret=PLAIN) as cluster:
+        sealed, plain = cluster.start_ready()
+
+        def warnings(node):
+            said = run_cli("doctor", f"-http-addr={node.url}").stdout
+            return [each for each in said.splitlines() if "SecretNotSealed" in each]
+
+        def seal(node):
+            settings = {"cluster_secret": server.file.path.read_text().strip(), "cluster_secret_seal": service.commands}
+            node.config_file.write_text(json.dumps(json.loads(node.config_file.read_text()) | settings))
+            assert node.put("/v1/agent/reload").json()["Changed"] == ["cluster_secret_seal"]
+
+        assert warnings(plain) == []
+        seal(sealed)
+        for node in cluster:
+            (line,) = warnings(node)
+            assert line.startswith("WARN")
+            assert "n2 stores a plain secret, although n1 has commands to seal it" in line
+        seal(plain)
+        assert warnings(plain) == []

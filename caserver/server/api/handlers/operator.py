@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from collections.abc import Mapping
 from http import HTTPStatus
 
 from msgspec.structs import replace
@@ -43,7 +44,7 @@ from caserver.server.operations.cluster import (
     ServerStatus,
     TransferLeadership,
 )
-from caserver.server.operations.health import ReadProblems
+from caserver.server.operations.health import ProblemsRead, ReadProblems
 from caserver.server.state.log import is_removed
 from caserver.server.state.views.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
 from caserver.server.state.views.partner_views import lacking_authority
@@ -186,32 +187,53 @@ async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
         each.name for each in found.servers if each.healthy and not each.leader and each.name != node.node_name
     ]
     others = [each for each in found.servers if each.connected and each.name != node.node_name]
-    local = await asyncio.gather(
-        *(_key_problems(node, name) for name in followers), *(_problems(node, each, found) for each in others)
+    of_keys, answers = await asyncio.gather(
+        asyncio.gather(*(_key_problems(node, name) for name in followers)),
+        asyncio.gather(*(_ask_for_problems(node, each.name) for each in others)),
+    )
+    answered = list(zip(others, answers, strict=True))
+    seals = {each.name: answer.seals_secret for each, answer in answered}
+    local = (
+        *of_keys,
+        *(_unnamed(answer, each, found) for each, answer in answered),
+        _plain_among_sealed(seals | {node.node_name: node.settings().sealing is not None}),
     )
     found = replace(found, problems=tuple(dict.fromkeys(sum(local, found.problems))))
     code = HTTPStatus.OK if are_healthy(found) else HTTPStatus.TOO_MANY_REQUESTS
     return json_reply(node, call, Health.of(found, node.cluster), status=code)
 
 
-async def _problems(node: NodeView, server: ServerStatus, known: ServersRead) -> tuple[tuple[str, str], ...]:
-    """Ask another server for the problems that the leader has not named. Each reason names the server.
+async def _ask_for_problems(node: NodeView, server: str) -> ProblemsRead:
+    """Ask another server for its problems.
 
-    Below cluster level 4, it tells only those of its backups. One that does not answer shows in the list of servers.
+    Below cluster level 4, it tells only those of its backups and its secret. One that does not answer shows in the list of servers.
     """
-    name, caller = server.name, Caller(source=node.node_name)
+    caller = Caller(source=node.node_name)
     try:
         if node.log.state.level >= ReadProblems.operation.level:
-            found = (await node.leader.ask(name, caller, ReadProblems())).problems
-        else:
-            found = (await node.leader.ask(name, caller, ReadBackups())).problems
+            return await node.leader.ask(server, caller, ReadProblems())
+        return ProblemsRead((await node.leader.ask(server, caller, ReadBackups())).problems)
     except CaserverError:
-        return ()
-    covered = {"ServerUnreachable", *(code for code, _ in known.problems if server.leader)}
+        return ProblemsRead(())
+
+
+def _unnamed(answer: ProblemsRead, server: ServerStatus, known: ServersRead) -> tuple[tuple[str, str], ...]:
+    """Return the problems of another server that the leader has not named. Each reason names the server."""
+    name, covered = server.name, {"ServerUnreachable", *(code for code, _ in known.problems if server.leader)}
     return tuple(
         (code, reason if re.search(rf"(^|\s){re.escape(name)}\s", reason) else f"on {name}: {reason}")
-        for code, reason in found
+        for code, reason in answer.problems
         if code not in covered and (code, reason) not in known.problems
+    )
+
+
+def _plain_among_sealed(seals: Mapping[str, bool | None]) -> tuple[tuple[str, str], ...]:
+    """Name each server that was left out when the others were sealed: its disk is still the whole CA."""
+    sealed = min((name for name, each in seals.items() if each), default="")
+    return tuple(
+        ("SecretNotSealed", f"{name} stores a plain secret, although {sealed} has commands to seal it")
+        for name, each in sorted(seals.items())
+        if sealed and each is False
     )
 
 
