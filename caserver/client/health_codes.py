@@ -48,7 +48,8 @@ CODES = {
         "add the former secret to the list and reload",
     ),
     "SecretNotOpened": Code(
-        "This server runs, but it could not open its [sealed secret](../guides/sealed-secret.md) at its next start.",
+        "This server runs, but it could not open its [sealed secret](../guides/sealed-secret.md) at its next start. Or, "
+        "under systemd, the file has changed, and only `systemctl reload caserver` lets the server try it.",
         "do not restart that server; its log has the command's error. Repair the cause, then reload the server",
     ),
     "SecretNotSealed": Code(

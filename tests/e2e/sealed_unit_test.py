@@ -70,6 +70,10 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     compare(doctor, refusal(host, doctor))
     host.run(SHOW)
 
+    host.run(f"cp {SECRET} /root/saved; truncate -s 40 {SECRET}; caserver reload")
+    assert f"{SECRET} has changed" in refusal(host, doctor)
+    host.run(f"cp /root/saved {SECRET}")
+
     typed(host, *blocks(f"{GUIDE}#keep-a-way-to-the-backups")[0], unseal)
     secret = host.path(SECRET).read_text()
     assert host.path("/media/safe/cluster/ca1/cluster_secret").read_text() == secret

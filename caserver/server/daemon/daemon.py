@@ -37,7 +37,7 @@ from caserver.server.daemon.machine import RaftLog, channel_to_peers, providers_
 from caserver.server.daemon.own_secret import keyring_of
 from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
 from caserver.server.daemon.reloading import Reloading
-from caserver.server.daemon.sealed_secret import SealedSecret
+from caserver.server.daemon.sealed_secret import SealedSecret, copied_by_unit
 from caserver.server.daemon.secret_change import SecretChange
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.keys.audit_keys import AuditKeys
@@ -108,6 +108,7 @@ class _Agent:
             clock=self._clock,
             threads=DetachedWorkers(),
             tell=lambda status: notify(os.environ, f"STATUS={status}"),
+            copied=copied_by_unit(os.environ),
         )
 
     async def run(self) -> int:

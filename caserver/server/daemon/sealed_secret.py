@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from pathlib import Path
 
 import structlog
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from caserver.server.keys.sealed_secret.verdicts import verdict
 START_RETRY = (1.0, 30.0)  # seconds until the first and the latest attempts of a start
 CHECK_RETRY = (10.0, 120.0)  # the same after a failed check
 _KILLED_WITHIN = 2.0  # seconds
+_ORIGINAL, _COPY = Path("/etc/caserver/cluster_secret"), Path("/run/caserver-secret/cluster_secret")
 
 _log = structlog.get_logger("caserver.agent")
 
@@ -43,11 +45,17 @@ class SealedSecret:
         clock: Clock,
         threads: Workers,
         tell: Callable[[str], object] = lambda _: None,
+        copied: tuple[Path, Path] | None = None,
     ) -> None:
-        """``read`` reads the settings again; InvalidConfig. ``tell`` sets the status of the unit."""
+        """``read`` reads the settings again; InvalidConfig. ``tell`` sets the status of the unit.
+
+        ``copied`` has the original of the secret's file, which the server cannot read, and the copy that it reads.
+        """
         self._stored, self._read, self._clock, self._threads, self._tell = config, read, clock, threads, tell
         self._node = config.node_name
         self._fault, self._is_plain = "", False
+        self._copied, self._untried = copied, ""
+        self._stamps: tuple[object, ...] = ()  # of the original and the copy, when that copy was first seen
         self._rescheduled = asyncio.Event()
         self._one_at_a_time = asyncio.Lock()  # so that a slow check cannot replace a later verdict
 
@@ -57,6 +65,10 @@ class SealedSecret:
         if self._fault:
             found.append(
                 ("SecretNotOpened", f"{self._node} could not open its secret at the next start: {self._fault}")
+            )
+        elif self._untried:
+            found.append(
+                ("SecretNotOpened", f"{self._node} has not tried the secret of its next start: {self._untried}")
             )
         if self._is_plain:
             found.append(("SecretNotSealed", f"{self._node} has commands to seal its secret, but stores a plain one"))
@@ -145,11 +157,13 @@ class SealedSecret:
         lines, sealing, former = config.cluster_secrets, config.sealing, self._stored.sealing
         self._stored = config
         if sealing is None:
-            self._fault, self._is_plain = "", False
+            self._fault, self._untried, self._is_plain = "", "", False
             if former is not None:
                 self._tell("")
             return lines
         self._is_plain = await self._threads.run(_has_plain_secret, config)
+        if self._copied:
+            await self._compare(*self._copied)
         try:
             secrets = await self._run(config)
         except SealFailed as exc:
@@ -161,6 +175,13 @@ class SealedSecret:
         self._tell(verdict(fingerprint(lines, sealing)) if any(map(is_sealed, lines)) else "")
         return secrets
 
+    async def _compare(self, original: Path, copy: Path) -> None:
+        """Note whether the original has changed since it was copied. No time is compared, because a clock may be wrong."""
+        stamps = await self._threads.run(lambda: (_stamp(original), _stamp(copy)))
+        if stamps[1:] != self._stamps[1:]:
+            self._stamps = stamps
+        self._untried = f"{original} has changed; run `systemctl reload caserver`" * (stamps != self._stamps)
+
     async def _run(self, config: AgentConfig) -> tuple[Secret, ...]:
         cancelled = asyncio.Event()
         run = asyncio.ensure_future(self._threads.run(opened, config.cluster_secrets, config.sealing, cancelled.is_set))
@@ -171,6 +192,19 @@ class SealedSecret:
             with suppress(SealFailed):
                 await wait_at_most(self._clock, _KILLED_WITHIN, run)
             raise
+
+
+def copied_by_unit(environ: Mapping[str, str]) -> tuple[Path, Path] | None:
+    """Return the original and the copy of the secret's file if this is the unit caserver, which copies it at each reload."""
+    return (_ORIGINAL, _COPY) if environ.get("CASERVER_CLUSTER_SECRET_FILE") == str(_COPY) else None
+
+
+def _stamp(path: Path) -> tuple[int, ...]:
+    try:
+        found = path.stat()
+    except OSError:
+        return ()
+    return found.st_ino, found.st_size, found.st_mtime_ns
 
 
 def _has_plain_secret(config: AgentConfig) -> bool:

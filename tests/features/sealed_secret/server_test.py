@@ -3,6 +3,7 @@
 import asyncio
 import json
 import resource
+import shutil
 from contextlib import asynccontextmanager
 
 import pytest
@@ -36,7 +37,7 @@ class Server:
         self.base = f'data_dir = "{self.data_dir}"\ncluster_secret_file = "{self.file.path}"\n'
         self.settings.write_text(self.base + service.block())
         self.file.write([PLAIN])
-        self.clock, self.status = ManualClock(), []
+        self.clock, self.status, self.copied = ManualClock(), [], None
         self._threads = threads or InlineWorkers()
 
     def read(self):
@@ -44,7 +45,7 @@ class Server:
 
     def start(self):
         self.sealed = SealedSecret(
-            self.read(), read=self.read, clock=self.clock, threads=self._threads, tell=self._tell
+            self.read(), read=self.read, clock=self.clock, threads=self._threads, tell=self._tell, copied=self.copied
         )
         return asyncio.ensure_future(self.sealed.at_start())
 
@@ -242,3 +243,24 @@ def test_doctor_names_a_server_without_commands_while_another_is_sealed(server, 
             assert "n2 stores a plain secret, although n1 has commands to seal it" in line
         seal(plain)
         assert warnings(plain) == []
+
+
+@pytest.mark.parametrize(
+    "change", [lambda file: file.unlink(), lambda file: file.write_text("damaged")], ids=["deleted", "damaged"]
+)
+async def test_a_server_with_a_copy_reports_a_changed_original_until_it_gets_that(server, tmp_path, change):
+    original = shutil.copy(server.file.path, tmp_path / "original")
+    server.copied = (original, server.file.path)
+    async with server.running():
+        await server.clock.advance(INTERVAL)
+        assert server.codes == []
+
+        change(original)
+        await server.clock.advance(INTERVAL)
+        await server.reloading.reload()  # by the API, which renews no copy
+        assert f"{original} has changed" in dict(server.sealed.problems())["SecretNotOpened"]
+
+        server.file.write([PLAIN])
+        shutil.copy(server.file.path, original)
+        await server.reloading.reload()
+        assert server.codes == []
