@@ -5,6 +5,7 @@ import json
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 
@@ -19,6 +20,7 @@ from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.file_names import MARKER_FILE
 from tests.contract.cli.install_test import AGENT, SECRET, System
+from tests.releases.samples import FIRST_SINGLE
 from tests.testkit.doubles.key_service import DOWN, HANGS
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import agent_command, keygen, wait_for
@@ -325,3 +327,22 @@ def test_install_with_new_settings_replaces_a_secret_of_the_former_key_service(o
     system.server(out / "ca1")
 
     assert (system.root / SECRET).read_text() == (out / "ca1/cluster_secret").read_text()
+
+
+def test_migrate_opens_the_secret_and_changes_nothing_without_it(service, tmp_path, capsys):
+    data = shutil.copytree(FIRST_SINGLE.path / "n1", tmp_path / "server/data")
+    data.chmod(0o700)
+    (data / "cluster_secret").unlink()
+    file, settings = SecretFile(data.with_name("secret"), service.sealing()), data.with_name("agent.hcl")
+    file.write([FIRST_SINGLE.secret])
+    settings.write_text(f'node_name = "n1"\ndata_dir = "{data}"\ncluster_secret_file = "{file.path}"{service.block()}')
+    command, before = ["migrate", f"-config-file={settings}", "-without-acls"], files_in(data)
+
+    service.before("open", DOWN)
+    assert (main(command, {}), files_in(data)) == (1, before)
+    assert "Nothing was migrated: open_with" in capsys.readouterr().err
+
+    service.before("open", "")
+    assert main(command, {}) == 0
+    assert f"{FIRST_SINGLE.facts['roots']['ActiveRootID']} (active)" in capsys.readouterr().out
+    assert not leaks(files_in(data.parent), FIRST_SINGLE.secret)
