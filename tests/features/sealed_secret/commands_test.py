@@ -106,13 +106,14 @@ def test_a_program_in_the_background_does_not_delay_the_result(service):
 
 def test_the_secret_is_in_no_argument_or_variable_and_no_core_is_dumped(service, monkeypatch):
     monkeypatch.setenv("CASERVER_CLUSTER_SECRET", PLAIN)
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN", OTHER)
     monkeypatch.setenv("OF_THE_SERVICE", "kept")
     service.before("seal", "cat /proc/$$/cmdline /proc/$$/environ > seen; ulimit -c > core")
 
     sealed([SECRET], service.sealing())
 
     seen = (service.directory / "seen").read_bytes()
-    assert (b"OF_THE_SERVICE=kept" in seen, leaks(seen, PLAIN)) == (True, [])
+    assert (b"OF_THE_SERVICE=kept" in seen, leaks(seen, PLAIN, OTHER)) == (True, [])
     assert (service.directory / "core").read_text() == "0\n"
 
 
@@ -155,12 +156,14 @@ def open_directory():
 
 
 @as_root
-@pytest.mark.parametrize("change", ["chown nobody a/file", "chown nobody a", "chmod o+w a/file", "chmod o+w a"])
+@pytest.mark.parametrize(
+    "change", ["chown nobody a/file", "chown nobody a", "chmod o+w a/file", "chmod o+w a", "chgrp 4711 a; chmod g+w a"]
+)
 @pytest.mark.parametrize("name", ["a/file", "link"])
 def test_root_runs_no_command_that_another_user_can_change(service, tmp_path, change, name):
     subprocess.run(["sh", "-c", "mkdir a; touch a/file; ln -s a/file link"], cwd=tmp_path, check=True, umask=0o022)
     assert not foreign_writer([tmp_path / name], 0)
-    subprocess.run(change.split(), cwd=tmp_path, check=True)
+    subprocess.run(["sh", "-ec", change], cwd=tmp_path, check=True)
 
     with pytest.raises(SealFailed, match=f"root does not run seal_with, because .*{tmp_path}/a"):
         sealed([SECRET], replace(service.sealing(), sources=(tmp_path / name,)))

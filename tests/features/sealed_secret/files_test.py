@@ -13,15 +13,15 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.flags import CommandFailed
-from caserver.cli.secret_files import SecretFile
+from caserver.cli.secret_files import Folder, SecretFile
 from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.file_names import MARKER_FILE
 from tests.contract.cli.install_test import AGENT, SECRET, System
-from tests.releases.samples import FIRST_SINGLE
-from tests.testkit.doubles.key_service import DOWN, HANGS
+from tests.releases.samples import BUILTIN, FIRST_SINGLE
+from tests.testkit.doubles.key_service import DOWN, HANGS, KeyService
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import agent_command, keygen, wait_for
 
@@ -346,3 +346,56 @@ def test_migrate_opens_the_secret_and_changes_nothing_without_it(service, tmp_pa
     assert main(command, {}) == 0
     assert f"{FIRST_SINGLE.facts['roots']['ActiveRootID']} (active)" in capsys.readouterr().out
     assert not leaks(files_in(data.parent), FIRST_SINGLE.secret)
+
+
+def test_sealing_again_follows_a_new_key_of_the_service(out, service):
+    secrets = secrets_in(out / "ca1/cluster_secret", service)
+    (service.directory / "newer").write_text("the second version of the key")
+    service.before("seal", "exec openssl enc -aes-256-cbc -pbkdf2 -iter 1 -pass file:newer")
+    service.before("open", "grep -q seal calls && cp newer key")
+    (service.directory / "calls").write_text("")
+
+    assert main(["secret", "seal", "-no-reload", f"-config-file={out}/ca1/agent.hcl"], {}) == 0
+
+    assert (service.directory / "key").read_text() == "the second version of the key"
+    assert secrets_in(out / "ca1/cluster_secret", service) == secrets
+
+
+def test_the_next_secret_of_a_folder_is_sealed_if_any_server_has_commands(plain, service):
+    (plain / "ca1/agent.hcl").write_text((plain / "ca1/agent.hcl").read_text().replace(service.block(), ""))
+    secret = keygen()
+
+    Folder.at(plain).next.write([secret])
+
+    assert not leaks(files_in(plain), secret)
+
+
+def test_an_added_server_gets_the_times_of_the_others(out):
+    for file in out.glob("*/agent.hcl"):
+        file.write_text(file.read_text().replace("seal_with", 'timeout = "90s"\ncheck_interval = "1h"\nseal_with'))
+
+    assert main(["init", "-add", f"-out={out}", "ca4=127.0.0.4"], {}) == 0
+
+    sealing = load(out / "ca4/agent.hcl").sealing
+    assert (sealing.timeout, sealing.check_interval) == (90, 3600)
+
+
+def test_a_restore_moves_to_the_key_service_in_its_flags(out, service, tmp_path):
+    sample, other = BUILTIN[-1], KeyService(tmp_path / "other")
+    SecretFile(out / "ca1/cluster_secret", service.sealing()).write([sample.secret])
+    sources = [f"-restore={sample.path}/backup.snap", f"-config-dir={out}/ca1"]
+
+    assert main(["init", *sources, *other.flags, f"-out={tmp_path}/new", SERVERS[0]], {}) == 0
+
+    assert secrets_in(tmp_path / "new/ca1/cluster_secret", other) == [sample.secret]
+    assert load(tmp_path / "new/ca1/agent.hcl").sealing.open_with == other.sealing().open_with
+
+
+def test_a_round_of_a_change_does_not_reload_a_server_that_waits_for_its_secret(out, tmp_path, monkeypatch, capsys):
+    _systemctl(tmp_path, monkeypatch, r"SubState=start\nStatusText=sealed secret ab cannot be opened: no way", "exit 1")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(keygen().encode())))
+    environ = {"CASERVER_CLUSTER_SECRET_FILE": str(out / "ca1/cluster_secret")}
+
+    assert main(["secret", "set", "-round=1", f"-config-file={out}/ca1/agent.hcl"], environ) == 1
+
+    assert "the server has not started, because it cannot open its secret: no way" in capsys.readouterr().err

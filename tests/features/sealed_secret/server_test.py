@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 from structlog.testing import capture_logs
 
+from caserver.cli.seal_unit import opening_fault
 from caserver.cli.secret_files import SecretFile
 from caserver.common.environment import InlineWorkers, SystemClock
 from caserver.common.net.service_manager import notify
@@ -264,3 +265,33 @@ async def test_a_server_with_a_copy_reports_a_changed_original_until_it_gets_tha
         shutil.copy(server.file.path, original)
         await server.reloading.reload()
         assert server.codes == []
+
+
+async def test_the_verdict_on_a_former_file_says_nothing_about_one_that_was_sealed_anew(server, service):
+    def fault():
+        shown = f"SubState=running\nStatusText={server.status[-1]}"
+        return opening_fault(lambda _: (0, shown), server.file.lines(), service.sealing())
+
+    async with server.running():
+        assert fault() == ""
+
+        SecretFile(server.file.path, service.sealing()).write([PLAIN])
+        assert fault() is None
+
+        await server.reloading.reload()
+        assert fault() == ""
+
+
+async def test_the_checks_begin_when_a_reload_brings_the_commands(server, service):
+    server.settings.write_text(server.base)
+    server.file.path.write_text(PLAIN)
+    async with server.running():
+        server.settings.write_text(server.base + service.block())
+        server.file.write([PLAIN])
+        await server.reloading.reload()
+        await settle()
+        service.before("open", DOWN)
+
+        await server.clock.advance(INTERVAL)
+
+        assert server.codes == ["SecretNotOpened"]
