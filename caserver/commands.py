@@ -74,6 +74,7 @@ ROWS = (
     *_family("hosts", "acl host", "hosts", "list update delete prune"),
     Row("hosts read", "", "hosts"),
     Row("barred", "", "bars", is_listing=True),
+    Row("barred add", "", "bars"),
     Row("readmit", "", "bars"),
     Row("services", "connect ca leaves", "ca.status", is_listing=True),
     Row("services grants", "connect ca service list", "ca.grants", is_listing=True),

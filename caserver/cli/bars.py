@@ -39,6 +39,20 @@ def _list_bars(acl: ACL) -> None:
     acl.show_list([each for each in bars if "ReadmitTime" not in each], _details, listing)
 
 
+def _add_bar(acl: ACL) -> None:
+    method, value = acl.parsed.text("method"), acl.parsed.text("value")
+    if not (method and value):
+        raise UsageError("give -method and the value, as in: caserver barred add -method=google 4711")
+    acl.call("Failed to bar it", "PUT", "bar", document={"AuthMethod": method, "Value": value})
+    show_data(
+        acl.parsed,
+        {"AuthMethod": method, "Value": value, "Barred": True},
+        lambda found: (
+            f"Barred {found['Value']}. Its leaves stay valid; to end them, run: caserver revoke -service=NAME"
+        ),
+    )
+
+
 def _named(bars: list[Document], name: str) -> Document:
     """Return the bar with this name, value or ID. A present bar comes before an ended one of the same name."""
     found = [each for each in bars if name.lower() == each["Name"].lower() or name == each["Principal"]["Value"]]
@@ -61,7 +75,9 @@ def _readmit(acl: ACL) -> None:
     show_data(
         acl.parsed,
         {"ID": bar["ID"], "Name": _title(bar), "Readmitted": True},
-        lambda found: f"Readmitted {found['Name']}. Its JWTs from now on are accepted; its earlier JWTs stay refused.",
+        lambda found: (
+            f"Readmitted {found['Name']}. New JWTs are accepted; those with an earlier time of issue stay refused."
+        ),
     )
 
 
@@ -74,6 +90,21 @@ COMMANDS = (
         _list_bars,
         DETAILED,
         FORMAT[0],
+    ),
+    acl_command(
+        "barred add",
+        "Bar a machine that is no host, or the subject of logins, and delete the tokens of its logins. Use it for a stolen "
+        "machine that has not joined yet, or whose host has ended. For a host, use `caserver revoke -host`.",
+        "barred add -method=aws arn:aws:ec2:eu-west-1:123456789012:instance/i-0a1b2c3d4e5f60718",
+        _add_bar,
+        Flag("method", "Auth method that accepts its JWTs.", placeholder="name", kind=Kind.WORD),
+        Flag("value", "Value that names it in its JWTs.", kind=Kind.TEXT),
+        FORMAT[0],
+        subject=Subject(
+            "VALUE",
+            "the whole value of the method's MachineClaim, or of the claim sub if the method has none",
+            ("value",),
+        ),
     ),
     acl_command(
         "readmit",

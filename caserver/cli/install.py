@@ -386,7 +386,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     service, block = parsed.text("service"), _workload_block(parsed)
     machine.require(*_PRIVATE)
     invitation = _invitation(machine, parsed.text("join-file"))
-    string = machine_string(invitation and invitation[0])
+    string = machine_string(machine, invitation and invitation[0])
     text, settings = _workload_file(machine, parsed, block, string)
     service = service_name(service)  # it may be a SPIFFE ID
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")

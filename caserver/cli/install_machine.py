@@ -20,11 +20,17 @@ if TYPE_CHECKING:
 _SOURCES = ("jwt_command", "jwt_file")
 
 
-def machine_string(invitation: Invitation | None) -> MachineString | None:
-    """Return the invitation if it is a machine string."""
+def machine_string(machine: Machine, invitation: Invitation | None) -> MachineString | None:
+    """Return the invitation if it is a machine string; CommandFailed for a join string that the agent would replace again."""
     from caserver.common.join_string import MachineString  # noqa: PLC0415 - loads msgspec
 
-    return invitation if isinstance(invitation, MachineString) else None
+    if invitation is None or isinstance(invitation, MachineString):
+        return invitation
+    if MACHINE_STRING in (machine.read(WORKLOAD) or ""):
+        raise CommandFailed(
+            f"this machine joins with a JWT; to use a join string, first remove join_file from {WORKLOAD}"
+        )
+    return None
 
 
 def machine_settings(

@@ -54,7 +54,7 @@ _SECTIONS = (
 _GONE = {
     "grant": ("Deleted grants", "connect ca service set NAME, with the former flags"),
     "denial": ("Lifted denials", "connect ca deny NAME"),
-    "bar": ("Ended bars", "barred; revoke what has returned"),
+    "bar": ("Ended bars", "barred add, or revoke the host that has returned"),
 }
 _JOINED = ("server", LOGINS)  # kinds whose rows share a line
 _KINDS = [kind for _, _, kinds in _SECTIONS for kind in kinds]

@@ -16,7 +16,16 @@ from caserver.common.text.fields import Secret
 from caserver.pki.host_proof import make_proof
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import IssuedLeaf, SignLeaves
-from caserver.server.operations.login import CreateBindingRule, Depart, EndBar, Join, LogIn, PutAuthMethod, RemoveHost
+from caserver.server.operations.login import (
+    BeginBar,
+    CreateBindingRule,
+    Depart,
+    EndBar,
+    Join,
+    LogIn,
+    PutAuthMethod,
+    RemoveHost,
+)
 from caserver.server.state.machine.bars import is_barred
 from caserver.server.state.stored.acl import new_id
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
@@ -139,6 +148,8 @@ class MachineClients:
         if host is None and kind == "dismiss":
             machine.is_readmitted = True
             await self.tokens.write(life, EndBar(machine.principal.id))
+        elif host is None and kind == "leave":
+            await self.tokens.write(life, BeginBar("machines", machine.name))
         elif host is not None and kind == "leave" and machine.secrets:
             caller = Caller(Secret(machine.secrets[-1]), "sim", clients.request_id())
             await clients.ask(life, lambda: life.leader.execute(caller, Depart()))

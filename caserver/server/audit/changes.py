@@ -35,6 +35,7 @@ from caserver.server.state.stored.commands import (
     ActivateRoot,
     AddJWTKeys,
     AddPartner,
+    BarCommand,
     BeginChange,
     BeginReturn,
     BeginRevocation,
@@ -86,7 +87,7 @@ from caserver.server.state.stored.commands import (
 )
 from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host, Principal
-from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
+from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed
 
@@ -127,7 +128,7 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((SetAuthMethod, DeleteAuthMethod), _Topic.AUTH_METHOD),
     **dict.fromkeys((SetBindingRule, DeleteBindingRule), _Topic.BINDING_RULE),
     **dict.fromkeys((SetHost, DeleteHost, DismissHost, MarkDeparture), _Topic.HOST),
-    Readmit: _Topic.BAR,
+    **dict.fromkeys((AddBar, Readmit), _Topic.BAR),
     **dict.fromkeys((SetDenied, SetServiceGrant, SetKeyGrant), _Topic.SERVICE),
     **dict.fromkeys((AddPartner, SetPartnerServices, RemovePartner, RefreshPartner), _Topic.PARTNER),
 }
@@ -178,7 +179,7 @@ def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: Sec
 
 
 def _subject(command: Command) -> dict[str, Any]:
-    if isinstance(command, LoginCommand | Readmit):
+    if isinstance(command, LoginCommand | BarCommand):
         return _login_subject(command)
     if isinstance(command, PartnerCommand | RefreshPartner):
         return {"partner": command.trust_domain}
@@ -278,7 +279,7 @@ def _token(token: Token | None) -> Mapping[str, object]:
     }
 
 
-def _login_subject(command: LoginCommand | Readmit) -> dict[str, Any]:
+def _login_subject(command: LoginCommand | BarCommand) -> dict[str, Any]:
     match command:
         case SetAuthMethod(method=AuthMethod(name=name)) | DeleteAuthMethod(name=name):
             return {"auth_method": name}
@@ -293,8 +294,8 @@ def _login_subject(command: LoginCommand | Readmit) -> dict[str, Any]:
             | MarkDeparture(host_id=host_id)
         ):
             return {"host": host_id}
-        case Readmit(principal=principal):
-            return {"unbarred": _principal(principal)}
+        case AddBar(principal=principal) | Readmit(principal=principal):
+            return {"barred" if isinstance(command, AddBar) else "unbarred": _principal(principal)}
         case _:
             assert_never(command)
 

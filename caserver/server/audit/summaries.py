@@ -15,7 +15,7 @@ from caserver.server.audit.changes import ROUTINE
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored import commands as c
 from caserver.server.state.stored.login import Host
-from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
+from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.views.hosts import bar_title
 
@@ -64,6 +64,7 @@ _WORDS: Mapping[type[c.Command], str] = {
     c.DeleteHost: "deleted {it}",
     DismissHost: "deleted {it}, whose machine may join again",
     MarkDeparture: "shut down {it}",
+    AddBar: "barred {it}",
     Readmit: "readmitted {it}",
 }
 require_rows(
@@ -151,7 +152,7 @@ def _acl_name(command: c.Command, state: CAState) -> str:
             return _host(state.acl.host(stolen.id)) or f"host {stolen.name or stolen.id}"
         case c.BeginRevocation(stolen=stolen):
             return f"token {_token(state, stolen.id) or stolen.id}"
-        case Readmit(principal=principal):
+        case AddBar(principal=principal) | Readmit(principal=principal):
             return _quoted(bar_title(state, principal))
         case c.SetHost() | c.DeleteHost() | DismissHost() | MarkDeparture():
             return _host(state.acl.host(command.host.id if isinstance(command, c.SetHost) else command.host_id))

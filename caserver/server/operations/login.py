@@ -135,6 +135,14 @@ class Depart(Request[Removed], frozen=True):
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=MACHINES_LEVEL)
+class BeginBar(Request[Removed], frozen=True):
+    """Bar the machine or subject that has this value in the JWTs of an auth method."""
+
+    auth_method: str
+    value: str
+
+
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=MACHINES_LEVEL)
 class EndBar(Request[Removed], frozen=True):
     """Readmit a barred machine or subject."""
 

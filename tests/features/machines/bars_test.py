@@ -14,9 +14,10 @@ from caserver.server.state.machine.removals import BARS_MAX, bars_of, removals_o
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.commands import BeginRevocation, SetHost
 from caserver.server.state.stored.login import Bar, Principal
+from caserver.server.state.stored.machine_commands import AddBar
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.results import Refused
-from tests.contract.acl_world import get, made_token, secret_of
+from tests.contract.acl_world import get, made_token, put, secret_of
 from tests.contract.revoking import fleet_of, read
 from tests.features.hosts.api_test import YEAR, hosts
 from tests.features.logins.api_test import LEAF
@@ -321,6 +322,36 @@ async def test_the_revocation_of_a_hosts_token_names_the_host(fleet, world):
     assert any("the host cloud-vm-1, which can log in again with its key" in each for each in report["Warnings"])
 
 
+# A bar by name
+
+
+async def add_bar(world, value, method="cloud"):
+    return await put(world, "/v1/acl/bar", {"AuthMethod": method, "Value": value})
+
+
+async def test_a_machine_without_a_host_and_a_subject_are_barred_by_their_values(world):
+    read(await delete(world, f"host/{(await joined(world))[2].id}?rejoin"))
+    token, backup = read(await log_in(world, jwt_of(world))), await save(world)
+
+    read(await add_bar(world, "vm-1"))
+    read(await add_bar(world, "system:db", "logins"))
+    assert not await has_access(world, token)
+    await restore(world, backup)
+
+    assert [await ways_in(world), await ways_in(world, "vm-2", sub="system:db")] == [[403] * 3] * 2
+    assert [await has_access(world, token), await ways_in(world, "vm-2")] == [False, [200] * 3]
+
+
+async def test_a_bar_by_name_that_would_keep_nobody_out_is_refused(world):
+    _, _, host = await joined(world)
+
+    answers = [await add_bar(world, *each) for each in (("vm-1",), ("",), ("vm-2 ",), ("x" * 1001,), ("vm-2", "none"))]
+
+    assert ([each.status for each in answers], await bars(world)) == ([409, 400, 400, 400, 404], [])
+    assert answers[0].text.endswith("revoke -host=cloud-vm-1")
+    assert isinstance(apply(world.log.state, AddBar("r", 1, host.principal))[1], Refused)
+
+
 # Limits
 
 
@@ -355,6 +386,7 @@ async def test_at_the_limit_a_deletion_is_refused_but_a_revocation_is_not(fleet,
     read(await put_method(world))  # shows that state
 
     answers = [await delete(world, f"host/{first.id}{query}") for query in ("", "?rejoin")]
+    assert (await add_bar(world, "vm-3")).status == 409
 
     assert [each.status for each in (*answers, await fleet.ask({"host": second.id}))] == [409, 200, 200]
     assert (await hosts(world), await ways_in(world, "vm-2")) == ([], [403] * 3)

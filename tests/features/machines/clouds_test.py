@@ -96,6 +96,23 @@ async def test_the_example_admits_each_own_machine_and_no_stranger(world, cloud)
     }
 
 
+@pytest.mark.parametrize(
+    ("cloud", "wrong", "right"),
+    [
+        ("aws", "i-1", "arn:aws:ec2:eu-west-1:123456789012:instance/i-1"),
+        ("google", "shop-1", "1"),
+        ("azure", "vm1", f"{VM}/VM1"),
+    ],
+)
+async def test_a_bar_by_name_needs_the_value_as_the_cloud_writes_it(world, cloud, wrong, right):
+    await admit(world, cloud)
+
+    answers = [await put(world, "/v1/acl/bar", {"AuthMethod": "cloud", "Value": each}) for each in (wrong, right)]
+
+    assert [each.status for each in answers] == [400, 200]
+    assert [(await attempt(world, each)).status for each in MACHINES[cloud].values()] == [403, 200]
+
+
 async def test_a_jwt_without_the_machine_learns_the_remedy_of_its_cloud(world):
     await admit(world, "google")
 

@@ -50,6 +50,16 @@ async def test_a_bar_is_found_by_its_value_or_its_id_if_names_are_equal(world, r
     assert all("ReadmitTime" in each for each in await bars(world))
 
 
+async def test_a_machine_that_has_never_joined_is_barred_and_readmitted_by_its_value(world, run):
+    assert "Barred zone/vm-1." in await run("barred add -method=cloud zone/vm-1")
+    assert "give -method" in await run("barred add zone/vm-1", 1)
+    assert (await join(world, jwt_of(world, "zone/vm-1"))).status == 403
+
+    await run("readmit zone/vm-1")
+
+    assert (await join(world, jwt_of(world, "zone/vm-1"))).status == 200
+
+
 async def test_the_text_of_a_platform_stays_text(world, run):
     await joined(world, "vm\x1b[2J\n")
     shown = await run("hosts -detailed")

@@ -3,8 +3,9 @@
 import pytest
 
 from caserver.cli.flags import CommandFailed, UsageError
-from caserver.common.join_string import MachineString
+from caserver.common.join_string import JoinString, MachineString
 from caserver.common.settings.document import read
+from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from tests.contract.cli.install_test import WEB, WORKLOAD, System
 
@@ -93,3 +94,14 @@ def test_another_command_than_the_installed_one_is_refused(system, given):
 
     with pytest.raises(CommandFailed, match="has another jwt_command"):
         system.workload(given, "-jwt-command=true", *WEB)
+
+
+def test_a_join_string_is_refused_on_a_machine_that_joins_with_a_jwt(system, given, tmp_path):
+    system.workload(given, COMMAND, *WEB)
+    files, secret = system.files(), Secret("0a0a0a0a-0000-4000-8000-000000000000")
+    (tmp_path / "string").write_text(JoinString(STRING.servers, (), ("web",), "0a0a0a0a", 2**32, secret).reveal())
+
+    with pytest.raises(CommandFailed, match="first remove join_file"):
+        system.workload(given, *WEB)
+
+    assert system.files() == files

@@ -34,10 +34,11 @@ async def test_requests_about_machines_are_refused_before_they_are_forwarded(wor
         await put_method(world),
         await put(world, f"{REVOKE}?accessor-id={stolen}&bar"),
         await post(world, "/v1/acl/leave", token=host.token),
+        await put(world, "/v1/acl/bar", {"AuthMethod": "cloud", "Value": "vm-1"}),
         await delete(world, "bar/any"),
     ]
 
-    assert [(each.status, "needs cluster level 4" in each.text) for each in answers] == [(409, True)] * 4
+    assert [(each.status, "needs cluster level 4" in each.text) for each in answers] == [(409, True)] * 5
     assert frames == []
     assert await bars(world) == []
 

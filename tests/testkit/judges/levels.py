@@ -37,7 +37,7 @@ from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.login import Host, Principal
-from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
+from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
 from caserver.server.state.stored.results import Refused
 from tests.testkit.builders import acl_states, partner_states, states
@@ -169,6 +169,7 @@ def _machine_commands(state, name, at, chance):
         commands.DeleteHost(name, at, known.id),
         DismissHost(name, at, known.id),
         MarkDeparture(name, at, known.id, at + states.DAY),
+        AddBar(name, at, machine),
         Readmit(name, at, machine),
         commands.BeginRevocation(name, at, state.roots_index, stolen, ()),
     ]

@@ -7,8 +7,9 @@ from contextlib import suppress
 
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
+from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
-from caserver.server.acl.auth_methods import claim_text, parts_of, text_of
+from caserver.server.acl.auth_methods import VALUE_MAX, claim_text, parts_of, text_of
 from caserver.server.acl.machines.clouds import cloud_of
 from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal
 
@@ -48,6 +49,19 @@ def principal_of(claims: Mapping[str, object], config: JWTConfig) -> Principal:
             f'its claim {printable(claim)} is "{printable(found.value)}", which several machines can share; '
             "see `caserver help machines`"
         )
+    return found
+
+
+def named_principal(config: JWTConfig, value: str) -> Principal:
+    """Return the machine or subject that an operator names; InvalidRequest if no JWT of the auth method can have the value."""
+    claim, cloud = usual_form(config.machine_claim or SUBJECT_CLAIM), cloud_of(config.bound_issuer)
+    if not 0 < len(value) <= VALUE_MAX or value != value.strip():
+        raise InvalidRequest(
+            f"give the whole value of the claim {printable(claim)}: 1 to {VALUE_MAX} characters, without spaces around it"
+        )
+    found = _principal(config.bound_issuer, claim, value)
+    if config.machine_claim and cloud and not cloud.machine.fullmatch(found.value):
+        raise InvalidRequest(f'"{printable(value)}" names no machine of {cloud.name}; give {cloud.example}')
     return found
 
 

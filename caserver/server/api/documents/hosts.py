@@ -61,6 +61,13 @@ class PrincipalAnswer(Document, frozen=True):
         return cls(principal.issuer, principal.claim, principal.value)
 
 
+class BarRequest(Document, frozen=True):
+    """Bars a machine that is no host, or a subject."""
+
+    auth_method: str = ""
+    value: Annotated[str, Meta(description="Of its MachineClaim; without one, of the claim sub.")] = ""
+
+
 class BarAnswer(Document, frozen=True, omit_defaults=True):
     """Machine or subject whose JWTs are refused."""
 

@@ -6,12 +6,12 @@ from caserver.common.join_string import MachineString
 from caserver.common.text.quoting import printable
 from caserver.errors import Conflict, NotFound
 from caserver.server.api.call import Call, NodeView, Reply
-from caserver.server.api.documents.ca import instant
-from caserver.server.api.documents.hosts import BarAnswer, MachineStringAnswer, PrincipalAnswer
+from caserver.server.api.documents.ca import decode, instant
+from caserver.server.api.documents.hosts import BarAnswer, BarRequest, MachineStringAnswer, PrincipalAnswer
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.api.handlers.hosts import ca_fingerprints, server_names
-from caserver.server.operations.login import Depart, EndBar
+from caserver.server.operations.login import BeginBar, Depart, EndBar
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.login import Bar, Principal
 
@@ -50,6 +50,12 @@ async def list_bars(node: NodeView, call: Call) -> Reply:
 def _bar(principal: Principal, bar: Bar) -> BarAnswer:
     ended = None if bar.readmitted_at is None else instant(bar.readmitted_at)
     return BarAnswer(principal.id, bar.name, PrincipalAnswer.of(principal), instant(bar.at), ended)
+
+
+async def create_bar(node: NodeView, call: Call) -> Reply:
+    """Bar a machine that is no host, or a subject, and delete the tokens of its logins. Its leaves stay valid."""
+    given = decode(call.text, BarRequest, "Bad request: bar decoding failed: ")
+    return await removed(node, call, BeginBar(given.auth_method, given.value))
 
 
 async def delete_bar(node: NodeView, call: Call) -> Reply:

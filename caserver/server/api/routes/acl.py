@@ -10,6 +10,7 @@ from caserver.server.acl.permissions import ACL_READ, MANAGEMENT, Permission
 from caserver.server.api.documents.acl import Mode, ModeChange, PolicyAnswer, PolicyChange, TokenAnswer, TokenChange
 from caserver.server.api.documents.hosts import (
     BarAnswer,
+    BarRequest,
     HostAnswer,
     HostChange,
     HostsStatus,
@@ -37,6 +38,7 @@ from caserver.server.operations.acl import (
 )
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import (
+    BeginBar,
     CreateBindingRule,
     CreateJoinToken,
     EndBar,
@@ -139,6 +141,7 @@ _WHILE_ENABLED = (
     _get("/v1/acl/machine-string/{name}", machines.get_machine_string, ACL_READ, MachineStringAnswer),
     Route("POST", "/v1/acl/leave", machines.leave, answer=bool, body_max=KIB),
     _get("/v1/acl/bars", machines.list_bars, ACL_READ, tuple[BarAnswer, ...]),
+    _put("/v1/acl/bar", machines.create_bar, BeginBar, BarRequest, bool),
     _delete("/v1/acl/bar/{id}", machines.delete_bar, EndBar),
 )
 ACL_ROUTES = (

@@ -13,7 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.text.fields import format_go_duration
-from caserver.errors import Conflict, InvalidRequest, PermissionDenied, Unavailable
+from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.server.acl.binding_rules import SERVICE_NAME
@@ -21,7 +21,7 @@ from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.access.jwt_check import JWTCheck
-from caserver.server.authority.access.limits import SERVICES_MAX, SIZE_NEAR, surplus
+from caserver.server.authority.access.limits import SERVICES_MAX, SIZE_NEAR, require_room_for_bar, surplus
 from caserver.server.authority.access.machine_joins import new_host
 from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.server.authority.clock_guard import ClockGuard
@@ -34,7 +34,7 @@ from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, 
 from caserver.server.operations.request import Answer
 from caserver.server.state.log import Log, submit
 from caserver.server.state.machine.join_groups import member_of
-from caserver.server.state.machine.removals import BARS_MAX, bars_of, key_conflict
+from caserver.server.state.machine.removals import key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL
@@ -192,11 +192,8 @@ class Hosts:
             return Removed(state.index)
         if host.principal and request.may_rejoin:
             return DismissHost(caller.request_id, self._writes.now, host.id)
-        if host.principal and sum(each.readmitted_at is None for each in bars_of(state).values()) >= BARS_MAX:
-            raise Conflict(
-                f"{BARS_MAX} machines and subjects are barred, which is the limit; delete this host with -rejoin, or first "
-                "readmit machines that no longer exist"
-            )
+        if host.principal:
+            require_room_for_bar(state, "delete this host with -rejoin, or first readmit machines that no longer exist")
         return DeleteHost(caller.request_id, self._writes.now, request.host_id)
 
 

@@ -9,6 +9,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.errors import Conflict, InvalidRequest, RateLimited
+from caserver.server.state.machine.removals import BARS_MAX, bars_of
 from caserver.server.state.stored.acl import TOKENS_RESERVED, ACLState, Token, host_token_size, stored_size
 from caserver.server.state.stored.commands import (
     ACLCommand,
@@ -19,6 +20,7 @@ from caserver.server.state.stored.commands import (
     SetToken,
 )
 from caserver.server.state.stored.login import HOST_METHOD, Host
+from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
 
 SIZE_MAX = 128 << 20  # bytes of hosts and tokens, as ``Lookup.size`` counts them
@@ -54,6 +56,12 @@ def surplus(acl: ACLState, host_id: str) -> Token | None:
     tokens = acl.tokens_in(acl.group(HOST_METHOD, host_id))
     most = HOST_TOKENS_MAX if acl.lookup.size < SIZE_NEAR else TOKENS_RESERVED
     return min(tokens, key=lambda each: each.create_index) if len(tokens) > most else None
+
+
+def require_room_for_bar(state: CAState, remedy: str) -> None:
+    """Raise Conflict if no further bar fits. A revocation does not ask, because it must always work."""
+    if sum(each.readmitted_at is None for each in bars_of(state).values()) >= BARS_MAX:
+        raise Conflict(f"{BARS_MAX} machines and subjects are barred, which is the limit; {remedy}")
 
 
 def size_problems(acl: ACLState) -> list[tuple[str, str]]:

@@ -1,27 +1,29 @@
-"""Machines that shut down, and barred machines and subjects that may return; on the leader."""
+"""Machines that shut down, and the beginning and end of bars; on the leader."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from caserver.errors import InvalidRequest, NotFound, PermissionDenied
+from caserver.errors import Conflict, InvalidRequest, NotFound, PermissionDenied
 from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate
+from caserver.server.acl.machines.principals import named_principal
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
+from caserver.server.authority.access.limits import require_room_for_bar
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.writes import WriteHandlers
-from caserver.server.operations.login import Depart, EndBar
+from caserver.server.operations.login import BeginBar, Depart, EndBar
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.commands import ACLCommand
 from caserver.server.state.stored.login import HOST_METHOD
-from caserver.server.state.stored.machine_commands import MarkDeparture, Readmit
+from caserver.server.state.stored.machine_commands import AddBar, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
 
 KEPT_MIN = 24 * 3600  # seconds; the JWTs of Azure live this long, and those of AWS and Google an hour
 
 
 class Presence:
-    """Handles departures and readmissions."""
+    """Handles departures, bars and readmissions."""
 
     def __init__(self, *, gate: Gate, writes: ACLWrites, guard: ClockGuard) -> None:
         self._gate = gate
@@ -29,6 +31,7 @@ class Presence:
         self._guard = guard
         self.write_handlers: WriteHandlers = {
             Depart: partial(writes.manage, self._depart),
+            BeginBar: partial(writes.manage, self._bar),
             EndBar: partial(writes.manage, self._readmit),
         }
 
@@ -51,6 +54,18 @@ class Presence:
         now = self._writes.now
         kept = max([KEPT_MIN, *(root.leaf_ttl_max for root in state.roots)])
         return MarkDeparture(caller.request_id, now, host.id, now + kept)
+
+    def _bar(self, state: CAState, caller: Caller, request: BeginBar) -> ACLCommand:
+        if (method := state.acl.auth_method(request.auth_method)) is None:
+            raise NotFound("there is no auth method with this name; `caserver auth-methods` lists them")
+        principal = named_principal(method.config, request.value)
+        if host := state.acl.host_of(principal):
+            raise Conflict(
+                "this machine is a host, so nothing was barred. If it was stolen, run: "
+                f"caserver connect ca revoke -host={host.name or host.id}"
+            )
+        require_room_for_bar(state, "first readmit machines that no longer exist")
+        return AddBar(caller.request_id, self._writes.now, principal)
 
     def _readmit(self, state: CAState, caller: Caller, request: EndBar) -> ACLCommand:
         principal = next((each for each in bars_of(state) if each.id == request.bar_id), None)

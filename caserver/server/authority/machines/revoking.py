@@ -91,7 +91,7 @@ def _after_deletion(state: CAState, stolen: Stolen) -> list[str]:
     return [
         (
             "this host was deleted before, so this revocation bars no machine. If the host had joined with a JWT, and "
-            "`caserver barred` lacks its machine, the thief can join again; revoke that new host, too"
+            "`caserver barred` lacks its machine, the thief can join again. Then run `caserver barred add`, or revoke its new host"
         )
     ]
 

@@ -10,7 +10,7 @@ from immutables import Map
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.server.state.machine.bars import is_barred, readmit, with_bar
+from caserver.server.state.machine.bars import apply_bar, is_barred, with_bar
 from caserver.server.state.machine.grants_apply import refuse_taken, with_host_change
 from caserver.server.state.machine.ledger import without
 from caserver.server.state.machine.removals import (
@@ -39,6 +39,7 @@ from caserver.server.state.stored.commands import (
     ACLBootstrap,
     ACLCommand,
     ACLInitialize,
+    BarCommand,
     DeleteAuthMethod,
     DeleteBindingRule,
     DeleteHost,
@@ -54,7 +55,7 @@ from caserver.server.state.stored.commands import (
 )
 from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, Bar, BindingRule, Host
-from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
+from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture
 from caserver.server.state.stored.model import CAState, Index, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
@@ -72,8 +73,8 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     """Return the state after ``command``, and the result."""
     if isinstance(command, ACLInitialize):
         return _initialize(state, command)
-    if isinstance(command, Readmit):
-        return readmit(state, command)
+    if isinstance(command, BarCommand):
+        return apply_bar(state, command)
     index = state.next_index
     changed = refuse_duplicate(state, command.request_id) or _changed(state, command, index)
     if isinstance(changed, Refused):

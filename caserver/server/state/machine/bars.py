@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from caserver.server.state.machine.removals import bars_of, removals_of, with_removals
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.stored.acl import ACLState, Token, with_tokens
+from caserver.server.state.stored.commands import BarCommand
 from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, Principal
-from caserver.server.state.stored.machine_commands import Readmit
+from caserver.server.state.stored.machine_commands import AddBar
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
@@ -31,19 +32,28 @@ def with_bar(state: CAState, principal: Principal, bar: Bar) -> CAState:
     return replace(state, acl=without_logins(state.acl, [principal]))
 
 
-def readmit(state: CAState, command: Readmit) -> tuple[CAState, Result]:
-    """End a bar. A repetition moves the time of the readmission, which repairs the effect of a wrong clock."""
+def refuse_bar(state: CAState, principal: Principal) -> Refused | None:
+    """Refuse the bar of a machine that has joined since the leader's decision. A bar alone would leave the thief that host."""
+    return Refused(Reason.STALE_INDEX, "the machine has joined as a host") if state.acl.host_of(principal) else None
+
+
+def apply_bar(state: CAState, command: BarCommand) -> tuple[CAState, Result]:
+    """Begin or end a bar. A repeated readmission moves its time, which repairs the effect of a wrong clock."""
+    principal, known = command.principal, bars_of(state).get(command.principal)
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
-    if (bar := bars_of(state).get(command.principal)) is None:
-        return state, Refused(Reason.NO_SUCH_LOGIN, command.principal.id)
-    index, bars = state.next_index, bars_of(state).set(command.principal, replace(bar, readmitted_at=command.at))
-    return replace(
-        with_removals(state, replace(removals_of(state), bars=bars)),
-        index=index,
-        acl=replace(state.acl, index=index),
-        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "readmitted")),
-    ), Applied(index)
+    if isinstance(command, AddBar):
+        if (refusal := refuse_bar(state, principal)) is not None:
+            return state, refusal
+        after = with_bar(state, principal, Bar(known.name if known else "", command.at))
+    elif known is None:
+        return state, Refused(Reason.NO_SUCH_LOGIN, principal.id)
+    else:
+        bars = bars_of(state).set(principal, replace(known, readmitted_at=command.at))
+        after = with_removals(state, replace(removals_of(state), bars=bars))
+    index = state.next_index
+    requests = with_request(state, command.request_id, RequestRecord(command.at, index, principal.id))
+    return replace(after, index=index, acl=replace(after.acl, index=index), requests=requests), Applied(index)
 
 
 def login_of(acl: ACLState, token: Token) -> Principal | None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from caserver.errors import InvalidCSR
 from caserver.pki.key_marks import mark_of_key, mark_of_serial
 from caserver.server.state.machine.acl_apply import apply_acl
-from caserver.server.state.machine.bars import with_bar
+from caserver.server.state.machine.bars import refuse_bar, with_bar
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens
 from caserver.server.state.machine.removals import removals_of, with_removals
@@ -55,8 +55,8 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         if isinstance(result, Refused):
             return state, result
     if command.stolen.bars_login and (login := command.stolen.login):
-        if after.acl.host_of(login):  # since the leader's decision; a bar alone would leave the thief that host
-            return state, Refused(Reason.STALE_INDEX, "the machine has joined as a host")
+        if (refusal := refuse_bar(after, login)) is not None:
+            return state, refusal
         after = with_bar(replace(after, acl=replace(after.acl, index=index)), login, Bar("", command.at))
     if command.stolen.kind == "host" and (join_tokens := open_join_tokens(after.acl, [command.stolen.id])):
         after = replace(after, acl=with_hosts(after.acl, gone=join_tokens))  # the stolen machine may still have it

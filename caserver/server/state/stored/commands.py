@@ -21,7 +21,7 @@ from caserver.server.state.stored.level_numbers import (
     MLDSA_LEVEL,
 )
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
-from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture, Readmit
+from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import (
     BackendFacts,
     CARoot,
@@ -543,6 +543,7 @@ class DeleteHost(BaseCommand, frozen=True):
 
 TrustCommand = SetDenied | DistrustRoot | DropLinks | SetPendingKey | SetCSR
 HostCommand = SetHost | DeleteHost | DismissHost | MarkDeparture
+BarCommand = AddBar | Readmit
 LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | HostCommand
 ACLCommand = (
     ACLInitialize
@@ -553,7 +554,7 @@ ACLCommand = (
     | SetPolicy
     | DeletePolicy
     | LoginCommand
-    | Readmit
+    | BarCommand
 )
 
 Command = (

@@ -29,6 +29,12 @@ class MarkDeparture(_MachineCommand, frozen=True):
     kept_until: int
 
 
+class AddBar(_MachineCommand, frozen=True):
+    """Bar a machine that is no host, or a subject."""
+
+    principal: Principal
+
+
 class Readmit(_MachineCommand, frozen=True):
     """Accept the JWTs that a barred machine or subject gets from now on."""
 

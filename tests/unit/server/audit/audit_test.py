@@ -286,6 +286,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "DeleteAuthMethod",
         "DeleteBindingRule",
         "DeleteHost",
+        "AddBar",
         "DismissHost",
         "MarkDeparture",
         "Readmit",

@@ -299,6 +299,7 @@ _SIMPLE = (
     login.CreateJoinToken(NEW, secret_of(NEW), ("web",), "", 3600),
     login.UpdateHost(HOST, ("db",), None, None),
     login.RemoveHost(HOST),
+    login.BeginBar("old", "stolen"),
     grants.ChangeGrant("db", grants.Names(), 7200),
     grants.ChangeKeyGrant("db", grants.Names(), None, key_type="ec", consent=post_quantum.Consent()),
     grants.RenewLeaves("db"),

@@ -130,6 +130,7 @@ REQUESTS: list[Request[Any]] = [
     login.UpdateHost("h1", ("web",), None, ""),
     login.RemoveHost("h1"),
     login.Depart(),
+    login.BeginBar("m1", "vm"),
     login.EndBar("b1"),
     grants.ChangeGrant("db", grants.Names(("db.example.org",), None, shared=True), 900),
     grants.ChangeKeyGrant(

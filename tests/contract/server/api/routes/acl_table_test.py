@@ -160,6 +160,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/acl/machine-string/"): Line("acl:read", "/v1/acl/machine-string/m1"),
     ("POST", "/v1/acl/leave"): Line("a login"),
     ("GET", "/v1/acl/bars"): Line("acl:read"),
+    ("PUT", "/v1/acl/bar"): Line("acl:write", body={"AuthMethod": "none"}),
     ("DELETE", "/v1/acl/bar/"): Line("acl:write", f"/v1/acl/bar/{UNUSED_ID}"),
 }
 CALLS = [(route.method, route) for route in ROUTES]
