@@ -265,6 +265,22 @@ async def test_the_revocation_of_a_login_says_that_its_subject_returns_and_how_t
     assert await ways_in(world, sub="system:db") == [200] * 3
 
 
+@pytest.mark.parametrize(("subject", "name"), [("bob", ""), ("bob at home", ""), ("bob on call", "pod-1")])
+async def test_a_revocation_waits_for_the_holders_of_a_subject_until_it_is_barred(fleet, world, subject, name):
+    tokens = [read(await log_in(world, jwt_of(world, sub=each), "logins")) for each in (subject, f"{subject} 2")]
+    thief, honest = [
+        await fleet.reporting(await fleet.holder("web", each["SecretID"], each["AccessorID"]), name=name)
+        for each in tokens
+    ]
+    thief.is_running = honest.is_running = False
+
+    def awaited(report):
+        return {each["Holder"].startswith(f"login logins/{subject} 2 ") for each in report["Behind"]}
+
+    assert awaited(await fleet.revoke({"accessor-id": thief.id})) == {False, True}
+    assert awaited(await fleet.revoke({"accessor-id": thief.id, "bar": "true"})) == {True}
+
+
 async def test_a_repeated_bar_continues_the_revocation(fleet, world):
     query = {"accessor-id": read(await log_in(world, jwt_of(world), "logins"))["AccessorID"], "bar": "true"}
 

@@ -7,6 +7,7 @@ them, so a stand-in replaces a report that the servers have lost. ``evidence`` j
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
@@ -21,7 +22,7 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.server.state.machine.ledger import hour_is_over
-from caserver.server.state.machine.removals import removals_of
+from caserver.server.state.machine.removals import bars_of, removals_of
 from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
@@ -40,6 +41,8 @@ AFTER_RESTORE = (
     "a holder that got its first leaf after the restored backup is known only if it reports; one that does not run, or "
     "whose token the backup lacks, is cut off and keeps the old roots"
 )
+
+_LOGIN = re.compile(r"login ([^/]+)/(.*) (?:on \S+|at \S+(?: of \S+)?)", re.DOTALL)  # auth method and subject
 
 _Key = tuple[str, str]  # service and holder
 
@@ -349,12 +352,12 @@ class _Count:
     def sort(self) -> Iterator[None]:
         """Enter each holder as moved, behind or deleted."""
         state = self._state
-        deleted_tokens = set(removals_of(state).tokens or ())
+        deleted = DeletedCallers(state)
         for done, key in enumerate(self._latest | self._recorded | self._reports, 1):
             for holding in () if has_left(state, key[1]) else self._holdings(key):
                 leaf = holding.leaf
                 old = self._old_leaf(holding)
-                if is_deleted(state, leaf, deleted_tokens) or _lacks_service(state, *key):
+                if deleted.got(leaf) or _lacks_service(state, *key):
                     self._note_deleted(holding, old)
                 else:
                     self._note_holder(holding, old)
@@ -462,12 +465,26 @@ def _caller(holder: str) -> tuple[str, str]:
     return kind, rest.partition(" ")[0]
 
 
-def is_deleted(state: CAState, receipt: Receipt, deleted_tokens: Collection[str]) -> bool:
-    """Return whether an operator has deleted the host or token that got a leaf."""
-    kind, name = _caller(receipt.holder)
-    if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
-        return receipt.index > state.restored_index or not state.restored_index or name in removals_of(state).hosts
-    return kind == "token" and name in deleted_tokens and name not in state.acl.tokens  # a restore may bring it back
+class DeletedCallers:
+    """The hosts and tokens that an operator has deleted, and the barred logins. They get no new leaf, so nothing waits for them."""
+
+    def __init__(self, state: CAState) -> None:
+        self._state = state
+        self._tokens = set(removals_of(state).tokens or ())
+
+    def got(self, receipt: Receipt) -> bool:
+        """Return whether one of them got a leaf."""
+        state, (kind, name) = self._state, _caller(receipt.holder)
+        if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
+            return receipt.index > state.restored_index or not state.restored_index or name in removals_of(state).hosts
+        if kind == "login" and self._barred and (login := _LOGIN.fullmatch(receipt.holder)):
+            method = state.acl.auth_method(login[1])
+            return method is not None and (method.config.bound_issuer, login[2]) in self._barred
+        return kind == "token" and name in self._tokens and name not in state.acl.tokens  # a restore may bring it back
+
+    @cached_property
+    def _barred(self) -> set[tuple[str, str]]:
+        return {(each.issuer, each.value) for each, bar in bars_of(self._state).items() if bar.readmitted_at is None}
 
 
 def has_left(state: CAState, holder: str) -> bool:

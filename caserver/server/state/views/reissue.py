@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.holders import has_left, is_deleted, without_name
+from caserver.server.state.views.holders import DeletedCallers, has_left, without_name
 from caserver.server.state.views.pods import PodReceipt
 from caserver.server.state.views.receipt import SHARED_FROM, Receipt
 
@@ -44,13 +43,13 @@ def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int
 
 def _held_leaves(state: CAState, receipts: Iterable[Receipt]) -> Counter[str]:
     """Count the services of each holder that orders its own leaves. A deleted caller must not lengthen the window."""
-    listed, deleted_tokens = {root.id for root in state.roots}, set(removals_of(state).tokens or ())
+    listed, deleted = {root.id for root in state.roots}, DeletedCallers(state)
     held = set[tuple[str, str]]()
     for each in receipts:
         key = each.holder, each.service
         if each.cache or not each.is_held or key in held:
             continue
-        if each.root_id in listed and not (is_deleted(state, each, deleted_tokens) or has_left(state, each.holder)):
+        if each.root_id in listed and not (deleted.got(each) or has_left(state, each.holder)):
             held.add(key)
     return Counter(holder for holder, _ in held)
 
