@@ -32,7 +32,10 @@ _STATES = {
     "cloned": (Colour.WARNING, "several machines use the key of the host."),
     "silent": (Colour.WARNING, "the host has not logged in for more than an hour."),
     "behind": (Colour.WARNING, "the host has not confirmed the latest change of its certificates."),
-    "left": (Colour.GOOD, "the machine has shut down. Its host ends by itself, unless the machine starts again."),
+    "left": (
+        Colour.GOOD,
+        "its agent has reported a shutdown. The host ends by itself, unless the machine starts again.",
+    ),
     "ok": (Colour.GOOD, ""),
 }
 

@@ -50,7 +50,7 @@ EXEC_FLAGS = (
 MACHINE_FLAGS = (
     Flag(
         "jwt-command",
-        "Command that prints a JWT of this machine's platform, for a machine string. It is started without a shell.",
+        "Command that prints a JWT of this machine's platform, for a machine string. It is started without a shell, in the directory /.",
         key="jwt_command",
         kind=Kind.COMMAND,
     ),

@@ -3,11 +3,12 @@
 import pytest
 import pytest_asyncio
 
+from caserver.pki.host_proof import make_proof
 from caserver.server.state.views.key_change import hosts_behind, steps_for_clients
 from caserver.server.state.views.lifecycle import EXPIRED_KEPT
 from tests.contract.acl_world import MASTER, at, get, put
 from tests.contract.revoking import fleet_of, read
-from tests.features.hosts.api_test import hosts
+from tests.features.hosts.api_test import JOIN, hosts
 from tests.features.logins.api_test import post
 from tests.features.machines.rig import join, joined, jwt_of, log_in, prove, restore, save, set_up
 
@@ -44,6 +45,20 @@ async def test_a_revocation_waits_for_a_stopped_machine_unless_it_has_left(fleet
 
     assert (report["RootIDs"] == [], report["HoldersBehind"]) == (has_left, 0 if has_left else 1)
     assert (fleet.world.clock.monotonic() - began < 30) == has_left  # no fixed time for an unknown holder
+    named = [each.rpartition(": ")[2] for each in report["Warnings"] if "have reported a shutdown" in each]
+    assert named == ["cloud-stopped"] * has_left
+
+
+async def test_a_copy_of_the_key_cannot_end_the_wait_for_the_original(fleet):
+    world, (key, original) = fleet.world, await machine(fleet, "vm-1")
+    for disk in "ab":
+        await world.clock.advance(1)
+        shown = make_proof(key, int(world.clock.now().timestamp()), {"disk": disk * 8})
+        token = read(await post(world, JOIN, {"Proof": shown}))["SecretID"]
+
+    answer = await post(world, LEAVE, token=token)
+
+    assert (answer.status, "several machines" in answer.text, (await original.renew()).status) == (409, True, 200)
 
 
 async def test_a_machine_that_starts_again_is_a_holder_again(fleet):

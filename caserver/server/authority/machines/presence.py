@@ -18,6 +18,7 @@ from caserver.server.state.stored.commands import ACLCommand
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.machine_commands import AddBar, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.contacts import is_shared
 
 KEPT_MIN = 24 * 3600  # seconds; the JWTs of Azure live this long, and those of AWS and Google an hour
 
@@ -51,6 +52,8 @@ class Presence:
             raise InvalidRequest(
                 "only a host that has joined with a JWT can leave, because no other host could join again"
             )
+        if is_shared(host):
+            raise Conflict("several machines use the key of this host, so it stays a holder: another one may still run")
         now = self._writes.now
         kept = max([KEPT_MIN, *(root.leaf_ttl_max for root in state.roots)])
         return MarkDeparture(caller.request_id, now, host.id, now + kept)

@@ -83,6 +83,18 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
     ]
 
 
+def departure_warnings(state: CAState) -> list[str]:
+    """Name the hosts that a revocation does not wait for. Without systemd, the end of the agent alone passes for a shutdown."""
+    if not (left := sorted(host_title(each) for each in state.acl.hosts.values() if each.kept_until)):
+        return []
+    return [
+        (
+            "these hosts have reported a shutdown, so nothing waits for them. If a program still runs on one, it accepts the "
+            f"stolen leaves until you start its agent: {first_few(left)}"
+        )
+    ]
+
+
 def _after_deletion(state: CAState, stolen: Stolen) -> list[str]:
     """The state forgets the machine of a deleted host, so the revocation of that host cannot bar the machine."""
     has_machines = any(each.config.machine_claim for each in state.acl.auth_methods.values())
@@ -106,7 +118,10 @@ def _remedy(state: CAState, stolen: Stolen, login: Principal) -> str:
             "To bar that subject, first run `caserver operator upgrade finish`; then revoke one of its tokens with -bar"
         )
     scope = ", also for its honest users, because a subject may be a whole role" if login.claim == SUBJECT_CLAIM else ""
-    return f"To bar that subject{scope}, run: caserver connect ca revoke -accessor-id={stolen.id} -bar"
+    return (
+        "A revocation also waits for each of its holders, and one may be the thief. "
+        f"To bar that subject{scope}, run: caserver connect ca revoke -accessor-id={stolen.id} -bar"
+    )
 
 
 def _ways_around(state: CAState, principal: Principal) -> list[str]:

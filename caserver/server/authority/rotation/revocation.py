@@ -30,7 +30,7 @@ from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.authority.machines.revoking import bar_steps
+from caserver.server.authority.machines.revoking import bar_steps, departure_warnings
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import pods_ending_with
 from caserver.server.authority.rotation.revocation_progress import Verdict, judge
@@ -262,7 +262,7 @@ class Revocations:
 
         pod_leaves = self._pod_leaves(state)
         pods = pods_ending_with(state, pod_leaves, going, now)
-        warnings = [*report.warnings, *plans.blind_spots(verdict, census, going)]
+        warnings = [*report.warnings, *plans.blind_spots(verdict, census, going), *departure_warnings(state)]
         if pod_leaves:
             warnings.append(OLD_ROOTS)
         behind = verdict.evidence.behind
