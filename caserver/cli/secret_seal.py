@@ -49,7 +49,7 @@ def _convert(parsed: Parsed, environ: Mapping[str, str], *, seals: bool) -> None
         raise CommandFailed(f"Cannot change the file of the secret: {exc}; correct that, and run this again") from exc
     if reloads:
         _reload(files[0], before[0], after[0], seals=seals)
-    _report(parsed, files, seals=seals, reloads=reloads)
+    _report(parsed, files, before, seals=seals, reloads=reloads)
     facts = {"Files": [str(each.path) for each in files], "Keys": key_ids(after[0], files[0].path)}
     conclude(parsed, {"Sealed": seals, "Reloaded": reloads, **facts})
 
@@ -130,13 +130,19 @@ def _opening_fault(lines: Sequence[Secret], sealing: Sealing) -> str:
     )
 
 
-def _report(parsed: Parsed, files: Sequence[SecretFile], *, seals: bool, reloads: bool) -> None:
+def _report(
+    parsed: Parsed, files: Sequence[SecretFile], before: Sequence[Sequence[Secret]], *, seals: bool, reloads: bool
+) -> None:
+    from caserver.server.keys.sealed_secret.lines import is_sealed  # noqa: PLC0415 - loads the certificate library
+
     names = ", ".join(str(each.path) for each in files)
     if seals:
         narrate(parsed, f"Sealed {names}." + " The server has opened it." * reloads)
-        narrate(
-            parsed, "A secret that was plain may survive on the disk. When all is sealed, run `caserver secret change`."
-        )
+        if not all(is_sealed(each) for lines in before for each in lines):
+            narrate(
+                parsed,
+                "A secret that was plain may survive on the disk. When all is sealed, run `caserver secret change`.",
+            )
     else:
         narrate(parsed, f"Stored the plain secret in {names}.")
         narrate(parsed, "Now remove cluster_secret_seal from the settings." + " Then reload the server." * reloads)

@@ -150,13 +150,16 @@ def test_incomplete_settings_are_refused(out, name, edit, says):
         load(out / "ca1/agent.hcl")
 
 
-def test_a_folder_moves_to_sealed_and_back(plain, service):
+def test_a_folder_moves_to_sealed_and_back(plain, service, capsys):
     secret, former = (plain / "ca1/cluster_secret").read_text().strip(), keygen()
     (plain / "former.secrets").write_text(f"{secret}\n{former}\n")
     before = files_in(plain)
 
     assert main(["secret", "seal", f"-dir={plain}"], {}) == 0
     assert not leaks(files_in(plain), secret, former)
+    assert "may survive on the disk" in capsys.readouterr().out
+    assert main(["secret", "seal", f"-dir={plain}"], {}) == 0
+    assert "may survive on the disk" not in capsys.readouterr().out
     assert main(["secret", "unseal", f"-dir={plain}"], {}) == 0
 
     assert sorted(files_in(plain).split(b"\0")) == sorted(before.split(b"\0"))
