@@ -150,14 +150,16 @@ class _Change:
         self._files = Folder.at(self._folder)
         self._secret = self._key = self._beside = ""
         self._held: set[str] = set()  # keys of the servers at the start of this run
+        self._methods: Sequence[str] = ()  # whose machine strings name the CA of HTTPS
 
     def run(self) -> None:
         is_continued = (self._folder / NEXT).exists()
-        self._begin()
+        self._begin(is_continued=is_continued)
         self._note(1)
         self._send(1)
         self._wait("every server to hold the new secret", lambda keyring: self._all(keyring, slice(None)))
         if self._parsed.switch("prepare"):
+            self._remind_of_machines()
             narrate(
                 self._parsed,
                 f"Copy {self._folder}/https-ca.pem to the clients that have one. Then run this without -prepare.",
@@ -178,6 +180,7 @@ class _Change:
             self._parsed,
             f"The cluster has only key {self._key}. Copy {self._folder}/https-ca.pem to the clients that have one.",
         )
+        self._remind_of_machines()
         narrate(
             self._parsed, f"Old backups and audit trails need {self._folder / FORMER}. Delete it together with them."
         )
@@ -189,11 +192,20 @@ class _Change:
                 "command again: the thief has this secret, too."
             )
 
-    def _begin(self) -> None:
+    def _remind_of_machines(self) -> None:
+        for name in self._methods:
+            narrate(
+                self._parsed,
+                "Give a new machine string to future machines, and to those that have shut down: "
+                f"caserver invite -method={printable(name)}",
+            )
+
+    def _begin(self, *, is_continued: bool) -> None:
         """Check the arguments against the cluster, and make the secret unless an earlier run has."""
         from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415 - loads the certificate library
 
-        nodes = self._status()["Nodes"]
+        status = self._status()
+        nodes, self._methods = status["Nodes"], status.get("MachineMethods", ())
         if len(nodes) != len(self._parsed.arguments):
             names = printable(", ".join(each["Node"] for each in nodes))
             raise CommandFailed(
@@ -207,6 +219,11 @@ class _Change:
             raise CommandFailed(
                 f"-dir: {self._folder} has no secret of this cluster; give its folder, or copy {places.SECRET} of a "
                 "server over each cluster_secret there"
+            )
+        if self._methods and not (is_continued or self._parsed.switch("prepare") or self._parsed.switch("force")):
+            raise CommandFailed(
+                "Nothing was changed: no machine could join afterwards, because the machine strings name the present CA of "
+                "HTTPS. First run this command with -prepare, and replace the machine strings. Then run it without -prepare"
             )
         file = self._files.next
         if not file.path.exists():
@@ -327,7 +344,8 @@ COMMANDS = (
             Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
             Flag(
                 "force",
-                "Do not wait for hosts and partners. A host or partner that is offline then needs a new join string or partner string.",
+                "Do not wait for hosts and partners. A host or partner that is offline then needs a new join string or partner "
+                "string. No machine can join with a JWT until it has a new machine string.",
                 takes=Takes.NOTHING,
             ),
             Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),

@@ -90,6 +90,7 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
         (admin.home / "image/get-jwt").write_text(GET_JWT.format(url=platform.url))
         (admin.home / "image/get-jwt").chmod(0o755)
         admin.type("caserver backup before.snap")
+        assert "with -prepare" in admin.type("caserver secret change -dir=cluster a b c", fails=True)
 
         services = ("web", "shop", "shop", "shop", "shop")
         web, stolen, *honest = (
@@ -116,6 +117,7 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
             site.servers.start(lost)
             said = admin.type(f"caserver revoke -host={stolen.name} -settle=1s")
             assert f"Revoked: host {stolen.name}." in said
+            assert leaving.name in said
             admin.type("caserver restore before.snap")  # from before all joins
 
             def tries_again():

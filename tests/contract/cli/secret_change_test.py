@@ -198,3 +198,39 @@ def test_an_outdated_ca_in_the_folder_is_not_blamed_on_the_server(file, tmp_path
 
     assert HttpsCA(Keyring([decode_secret(OLD)])).pems[0] in (tmp_path / "https-ca.pem").read_text()
     assert "another cluster" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("flag", ["", "-prepare", "-force"])
+def test_machines_get_the_time_for_a_new_string_unless_the_change_is_forced(file, tmp_path, capsys, flag):
+    (tmp_path / "ssh").write_text("#!/bin/sh\n")
+    new = Keyring([decode_secret(NEW)]).key_ids[0]
+
+    def run(*flags):
+        def status(*keys):
+            return json.dumps(
+                {"Nodes": [{"Node": "ca1", "Keys": keys}], "Keys": [{"ID": keys[0]}], "MachineMethods": ["aws"]}
+            )
+
+        with scripted_server() as server:
+            server.answers_in_turn(status(KEY, new))
+            server.answers(status(new))
+            words = [
+                "secret",
+                "change",
+                f"-http-addr={server.address}",
+                f"-dir={tmp_path}",
+                "-timeout=1ms",
+                *flags,
+                "a",
+            ]
+            return main(words, {"PATH": os.environ["PATH"]}), "".join(capsys.readouterr())
+
+    code, said = run(*flag.split())
+
+    assert (code, "Round 1" in said, "with -prepare" in said) == (1, bool(flag), not flag)
+    assert (tmp_path / "next.secret").exists() == bool(flag)
+
+    (tmp_path / "next.secret").write_text(NEW)
+    code, said = run(*flag.split())
+
+    assert (code, "caserver invite -method=aws" in said) == (0, True)

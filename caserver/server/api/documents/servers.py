@@ -244,6 +244,9 @@ class Keyring(Document, frozen=True):
     partners_behind: Annotated[
         tuple[str, ...], Meta(description="Partners that may lack the current secret's CA.")
     ] = ()
+    machine_methods: Annotated[
+        tuple[str, ...], Meta(description="Auth methods whose machine strings change with the secret.")
+    ] = ()
 
     @classmethod
     def of(cls, status: KeyringStatus, history: KeyHistory) -> Keyring:

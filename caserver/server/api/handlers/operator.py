@@ -46,7 +46,13 @@ from caserver.server.operations.cluster import (
 )
 from caserver.server.operations.health import ProblemsRead, ReadProblems
 from caserver.server.state.log import is_removed
-from caserver.server.state.views.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
+from caserver.server.state.views.key_change import (
+    hosts_behind,
+    keyring_status,
+    machine_methods,
+    next_step,
+    steps_for_clients,
+)
 from caserver.server.state.views.partner_views import lacking_authority
 
 AUDIT_ENTRIES = 20  # in an answer, by default
@@ -280,6 +286,7 @@ async def get_keyring(node: NodeView, call: Call) -> Reply:
         before_removal=steps_for_clients(state, len(behind)) if changes_ca else (),
         next_step=next_step(status, history, len(behind), partners),
         partners_behind=tuple(partners),
+        machine_methods=machine_methods(state) if node.settings().auto_tls else (),
         hosts_behind=tuple(KeyringHost(each.id, each.name or "", each.services) for each in behind),
         older_roots=tuple(root.id for root in history.exposed(state)),
     )

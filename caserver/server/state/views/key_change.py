@@ -200,13 +200,17 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
             " Wait with the removal: running hosts log in after round 2, those of older releases every half hour. "
             "A host that stays off until the removal needs a new join string."
         )
-    methods = sorted(each.name for each in state.acl.auth_methods.values() if each.config.machine_claim)
     machines = (
-        "Before the removal, give new machines a new machine string, because the former one names only the former CA: "
-        f"caserver invite -method={each}"
-        for each in methods
+        "Before the removal, give a new machine string to future machines, and to those that have shut down, because they "
+        f"know only the former CA: caserver invite -method={each}"
+        for each in machine_methods(state)
     )
     return files, hosts, *machines
+
+
+def machine_methods(state: CAState) -> tuple[str, ...]:
+    """Return the names of the auth methods with which machines join."""
+    return tuple(sorted(each.name for each in state.acl.auth_methods.values() if each.config.machine_claim))
 
 
 def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:
