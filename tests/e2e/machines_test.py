@@ -116,8 +116,7 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
             site.servers.kill(lost := site.servers.leader())
             site.servers.start(lost)
             said = admin.type(f"caserver revoke -host={stolen.name} -settle=1s")
-            assert f"Revoked: host {stolen.name}." in said
-            assert leaving.name in said
+            assert [f"Revoked: host {stolen.name}." in said, leaving.name in said] == [True, True], said
             admin.type("caserver restore before.snap")  # from before all joins
 
             def tries_again():
