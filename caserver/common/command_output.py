@@ -23,6 +23,7 @@ from caserver.common.text.complaints import complaint
 OUTPUT_MAX = 64 << 10  # bytes; a secret that a TPM has sealed takes about 1 KiB
 _POLL = 0.02  # seconds
 _KILLED_WITHIN = 1.0  # seconds; a process that waits for a dead disk takes longer
+_ENDING = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)  # SIGINT raises KeyboardInterrupt instead
 _SERVICE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"  # as systemd sets it
 _WITHHELD = ("CASERVER_", "CONSUL_", "NOTIFY_SOCKET")  # variables with our secrets, or with the way to systemd
 
@@ -79,7 +80,7 @@ def _ending_later() -> Iterator[list[int]]:
     The command has its own session, so it would otherwise outlive us, with the secret and without a timeout.
     """
     caught: list[int] = []
-    fatal = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) == signal.SIG_DFL]
+    fatal = [each for each in _ENDING if signal.getsignal(each) == signal.SIG_DFL]
     try:
         for each in fatal:
             signal.signal(each, lambda number, _: caught.append(number))

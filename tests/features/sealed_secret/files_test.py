@@ -302,7 +302,7 @@ def test_json_names_files_and_keys(plain, capsys):
     assert tuple(found["Keys"]) == known_keyring(load(plain / "ca1/agent.hcl")).key_ids
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT])
 def test_a_signal_also_ends_a_hanging_command(service, number):
     service.before("seal", HANGS)
     with subprocess.Popen(["env", "--default-signal", *agent_command("keygen", *service.flags)]) as process:
