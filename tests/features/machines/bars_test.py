@@ -281,6 +281,21 @@ async def test_a_revocation_waits_for_the_holders_of_a_subject_until_it_is_barre
     assert awaited(await fleet.revoke({"accessor-id": thief.id, "bar": "true"})) == {True}
 
 
+@pytest.mark.parametrize("how", ["-bar", "-bar -dry-run", "barred add"])
+async def test_a_revocation_names_the_barred_logins_that_it_does_not_wait_for(fleet, world, how):
+    stolen, honest = [read(await log_in(world, jwt_of(world, each), "logins")) for each in ("vm-1", "vm-2")]
+    await fleet.reporting(await fleet.holder("web", honest["SecretID"], honest["AccessorID"]))
+    query = {"accessor-id": stolen["AccessorID"], "bar": "true"}
+    if how == "barred add":
+        read(await add_bar(world, "system:web", "logins"))
+        query = {"host": (await fleet.host("thief")).id}
+
+    report = read(await fleet.ask(query | {"plan": "true"})) if "-dry-run" in how else await fleet.revoke(query)
+
+    named = [each.rpartition(": ")[2] for each in report["Warnings"] if "barred logins" in each]
+    assert (report["HoldersBehind"], named) == (0, ["logins/system:web"])
+
+
 async def test_a_repeated_bar_continues_the_revocation(fleet, world):
     query = {"accessor-id": read(await log_in(world, jwt_of(world), "logins"))["AccessorID"], "bar": "true"}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from caserver.common.text.quoting import first_few
+from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.granted_names import is_address
@@ -174,6 +174,12 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
         found.append(
             "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
             f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"
+        )
+    deleted = {account for root_id in going for account in census.deleted_accounts.get(root_id, ())}
+    if barred := sorted(printable(each.removeprefix("login ")) for each in deleted if each.startswith("login ")):
+        found.append(
+            "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "
+            f"stop it, or give it another identity: {first_few(barred)}"
         )
     if evidence.cut_off:
         found.append(
