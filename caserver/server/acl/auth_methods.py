@@ -21,7 +21,7 @@ from caserver.pki.certificates import certificates_fault
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, keys_of_pem, keys_of_set, public_set
 from caserver.server.acl.selector import Values
 from caserver.server.config.addresses import is_loopback
-from caserver.server.state.stored.login import JWTConfig
+from caserver.server.state.stored.login import JWTConfig, parts_of
 
 KEYS_MAX = 10  # PEM keys of one method; every one may be tried for a forged JWT
 VALUE_MAX = 1000  # characters of a claim that rules can read
@@ -209,13 +209,6 @@ def _found(claims: Mapping[str, object], mappings: Mapping[str, str]) -> Iterato
             value = _member(value, part)
         if value is not None:
             yield path, name, value
-
-
-def parts_of(path: str) -> list[str]:
-    """Return the names on the way to a claim, which is given by its name or by a path such as ``/a/b``."""
-    if not path.startswith("/"):
-        return [path]
-    return [each.replace("~1", "/").replace("~0", "~") for each in path.split("/")[1:]]
 
 
 def claim_text(claims: Mapping[str, object], path: str) -> str:

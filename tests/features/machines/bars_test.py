@@ -296,6 +296,28 @@ async def test_a_revocation_names_the_barred_logins_that_it_does_not_wait_for(fl
     assert (report["HoldersBehind"], named) == (0, ["logins/system:web"])
 
 
+@pytest.mark.parametrize("bar", ["another claim", "another issuer", "ended"])
+async def test_a_revocation_waits_for_a_login_whose_value_is_in_a_bar_that_does_not_refuse_it(fleet, world, bar):
+    await set_up(world, "other", BoundIssuer="https://other.test", MachineClaim=None)
+    read(await add_bar(world, "42", {"another claim": "cloud", "another issuer": "other", "ended": "logins"}[bar]))
+    if bar == "ended":
+        await readmit(world)
+    token = read(await log_in(world, jwt_of(world, sub="42"), "logins"))
+    honest = await fleet.reporting(await fleet.holder("web", token["SecretID"], token["AccessorID"]))
+    honest.is_running = False
+
+    assert (await fleet.revoke({"host": (await fleet.host("thief")).id}))["HoldersBehind"] == 1
+
+
+async def test_a_revocation_does_not_wait_for_a_login_of_a_barred_machine(fleet, world):
+    read(await put_method(world, MachineClaim="/vm"))
+    token = read(await log_in(world, jwt_of(world, vm="vm-1")))
+    thief = await fleet.reporting(await fleet.holder("web", token["SecretID"], token["AccessorID"]))
+    thief.is_running = False
+
+    assert (await fleet.revoke({"accessor-id": thief.id, "bar": "true"}))["RootIDs"] == []
+
+
 async def test_a_repeated_bar_continues_the_revocation(fleet, world):
     query = {"accessor-id": read(await log_in(world, jwt_of(world), "logins"))["AccessorID"], "bar": "true"}
 

@@ -9,9 +9,9 @@ from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
-from caserver.server.acl.auth_methods import VALUE_MAX, claim_text, parts_of, text_of
+from caserver.server.acl.auth_methods import VALUE_MAX, claim_text, text_of
 from caserver.server.acl.machines.clouds import cloud_of
-from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal
+from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal, parts_of
 
 SUBJECT_MAX = 256  # characters of `sub` that are stored
 _SERVICE_ACCOUNT = "system:serviceaccount:"  # begins the subject that all pods of a Kubernetes service account share

@@ -34,6 +34,13 @@ _NAMES = {
 }
 
 
+def parts_of(path: str) -> list[str]:
+    """Return the names on the way to a claim, which is given by its name or by a path such as ``/a/b``."""
+    if not path.startswith("/"):
+        return [path]
+    return [each.replace("~1", "/").replace("~0", "~") for each in path.split("/")[1:]]
+
+
 class JWTConfig(Value, frozen=True, omit_defaults=True, rename=_NAMES):
     """Configuration of an auth method: conditions for its JWTs, and names for their claims."""
 

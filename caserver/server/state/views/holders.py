@@ -25,7 +25,7 @@ from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.machine.removals import bars_of, removals_of
 from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, NAMES_LEVEL
-from caserver.server.state.stored.login import HOST_METHOD
+from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, parts_of
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.server.state.views.contacts import is_shared, machines, successors
 from caserver.server.state.views.hosts import host_title
@@ -478,13 +478,16 @@ class DeletedCallers:
         if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
             return receipt.index > state.restored_index or not state.restored_index or name in removals_of(state).hosts
         if kind == "login" and self._barred and (login := _LOGIN.fullmatch(receipt.holder)):
-            method = state.acl.auth_method(login[1])
-            return method is not None and (method.config.bound_issuer, login[2]) in self._barred
+            if (method := state.acl.auth_method(login[1])) is None:
+                return False
+            claim = parts_of(method.config.machine_claim or SUBJECT_CLAIM)
+            return (method.config.bound_issuer, *claim, login[2]) in self._barred
         return kind == "token" and name in self._tokens and name not in state.acl.tokens  # a restore may bring it back
 
     @cached_property
-    def _barred(self) -> set[tuple[str, str]]:
-        return {(each.issuer, each.value) for each, bar in bars_of(self._state).items() if bar.readmitted_at is None}
+    def _barred(self) -> set[tuple[str, ...]]:
+        present = (each for each, bar in bars_of(self._state).items() if bar.readmitted_at is None)
+        return {(each.issuer, *parts_of(each.claim), each.value) for each in present}
 
 
 def has_left(state: CAState, holder: str) -> bool:
