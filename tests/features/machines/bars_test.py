@@ -17,6 +17,8 @@ from caserver.server.state.stored.login import Bar, Principal
 from caserver.server.state.stored.machine_commands import AddBar
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.results import Refused
+from caserver.server.state.views.holders import DeletedCallers, holder_of
+from caserver.server.state.views.receipt import Receipt
 from tests.contract.acl_world import get, made_token, put, secret_of
 from tests.contract.revoking import fleet_of, read
 from tests.features.hosts.api_test import YEAR, hosts
@@ -316,6 +318,16 @@ async def test_a_revocation_does_not_wait_for_a_login_of_a_barred_machine(fleet,
     thief.is_running = False
 
     assert (await fleet.revoke({"accessor-id": thief.id, "bar": "true"}))["RootIDs"] == []
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "::1 of ca1", "user 1000", "user 1000 of ca1"])
+async def test_a_barred_login_is_known_at_every_kind_of_address(world, address):
+    token = read(await log_in(world, jwt_of(world), "logins"))
+    holder = holder_of(world.log.state.acl.tokens[token["AccessorID"]], address)
+
+    read(await add_bar(world, "system:web", "logins"))
+
+    assert DeletedCallers(world.log.state).got(Receipt("web", 1, "root", 1, 0, 1, holder, "", 0, 0))
 
 
 async def test_a_repeated_bar_continues_the_revocation(fleet, world):

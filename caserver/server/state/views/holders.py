@@ -42,7 +42,8 @@ AFTER_RESTORE = (
     "whose token the backup lacks, is cut off and keeps the old roots"
 )
 
-_LOGIN = re.compile(r"login ([^/]+)/(.*) (?:on \S+|at \S+(?: of \S+)?)", re.DOTALL)  # auth method and subject
+# Auth method and subject. The address of a caller on a Unix socket is "user UID".
+_LOGIN = re.compile(r"login ([^/]+)/(.*) (?:on \S+|at (?:user )?\S+(?: of \S+)?)", re.DOTALL)
 
 _Key = tuple[str, str]  # service and holder
 
