@@ -407,6 +407,15 @@ async def test_a_machine_without_a_host_and_a_subject_are_barred_by_their_values
     assert [await has_access(world, token), await ways_in(world, "vm-2")] == [False, [200] * 3]
 
 
+async def test_a_machine_that_is_barred_again_by_its_value_keeps_its_name(world):
+    read(await delete(world, f"host/{(await joined(world))[2].id}"))
+    await readmit(world)
+
+    read(await add_bar(world, "vm-1"))
+
+    assert "an operator has barred cloud-vm-1" in (await join(world, jwt_of(world))).text
+
+
 async def test_a_bar_by_name_that_would_keep_nobody_out_is_refused(world):
     _, _, host = await joined(world)
 

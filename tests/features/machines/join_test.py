@@ -209,6 +209,17 @@ async def test_the_logins_of_machines_that_share_a_role_are_counted_for_each_mac
     assert [world.log.state.acl.tokens[each].subject for each in tokens] == ["vm-1", "vm-2"]
 
 
+@pytest.mark.parametrize("is_own_ca", [True, False])
+async def test_only_machine_strings_with_the_own_ca_of_https_change_with_the_secret(is_own_ca):
+    async with guarded(flags={"ports.https": 8501, "tls.auto": True} if is_own_ca else {}) as world:
+        await set_up(world)
+        await set_up(world, "logins", MachineClaim=None)
+
+        keyring = read(await get(world, "/v1/operator/keyring"))
+
+    assert keyring["MachineMethods"] == ["cloud"] * is_own_ca
+
+
 async def test_a_machine_string_needs_a_fitting_method_and_https(world):
     await set_up(world, "logins", MachineClaim=None)
     reader = await secret_of(world, 'acl = "read"')
