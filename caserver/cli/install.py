@@ -53,7 +53,7 @@ from caserver.server.internode.addresses import ServerAddress, add_peer_command
 from caserver.server.raft.storage.file_names import FIRST_STATE, MARKER_FILE
 
 if TYPE_CHECKING:
-    from caserver.common.join_string import Invitation, MachineString
+    from caserver.common.join_string import Invitation
     from caserver.host.workload.settings import Settings
     from caserver.server.config.agent_config import AgentConfig
 
@@ -331,7 +331,7 @@ def _quoted(text: str) -> str:
 
 
 def _workload_file(
-    machine: Machine, parsed: Parsed, block: Mapping[str, str], string: MachineString | None
+    machine: Machine, parsed: Parsed, block: Mapping[str, str], invitation: Invitation | None
 ) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
     from caserver.common.settings.document import parse_hcl  # noqa: PLC0415 - few commands need it
@@ -344,7 +344,7 @@ def _workload_file(
     if values and values.get("state_dir") != STATE:
         raise CommandFailed(f'{WORKLOAD} lacks state_dir = "{STATE}"; edit that file, or move it away')
     paths = [str(machine.at(WORKLOAD))] if found else []
-    further = machine_settings(parsed, string, values)
+    further = machine_settings(parsed, invitation, values)
     settings = read_settings(paths, client=ClientSettings(), flags={**flags, **further}, workloads={service: block})
     for key, value in further.items():
         text = f"{text.rstrip()}\n{key:9} = {_quoted(value) if isinstance(value, str) else 'true'}\n"
@@ -386,8 +386,8 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     service, block = parsed.text("service"), _workload_block(parsed)
     machine.require(*_PRIVATE)
     invitation = _invitation(machine, parsed.text("join-file"))
-    string = machine_string(machine, invitation and invitation[0])
-    text, settings = _workload_file(machine, parsed, block, string)
+    string = machine_string(invitation and invitation[0])
+    text, settings = _workload_file(machine, parsed, block, invitation and invitation[0])
     service = service_name(service)  # it may be a SPIFFE ID
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):

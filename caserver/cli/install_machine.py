@@ -20,30 +20,23 @@ if TYPE_CHECKING:
 _SOURCES = ("jwt_command", "jwt_file")
 
 
-def machine_string(machine: Machine, invitation: Invitation | None) -> MachineString | None:
-    """Return the invitation if it is a machine string; CommandFailed for a join string that the agent would replace again."""
+def machine_string(invitation: Invitation | None) -> MachineString | None:
+    """Return the invitation if it is a machine string."""
     from caserver.common.join_string import MachineString  # noqa: PLC0415 - loads msgspec
 
-    if invitation is None or isinstance(invitation, MachineString):
-        return invitation
-    if MACHINE_STRING in (machine.read(WORKLOAD) or ""):
-        raise CommandFailed(
-            f"this machine joins with a JWT; to use a join string, first remove join_file from {WORKLOAD}"
-        )
-    return None
+    return invitation if isinstance(invitation, MachineString) else None
 
 
 def machine_settings(
-    parsed: Parsed, given: MachineString | None, present: Mapping[str, object]
+    parsed: Parsed, invitation: Invitation | None, present: Mapping[str, object]
 ) -> dict[str, str | bool]:
     """Return the settings that workload.hcl lacks for the flags; ``present`` are those that it has."""
-    wanted: dict[str, str | bool] = {"join_file": MACHINE_STRING} if given else {}
-    if parsed.text("jwt-command"):
-        wanted["jwt_command"] = parsed.text("jwt-command")
-    if parsed.text("jwt-file"):
-        wanted["jwt_file"] = str(Path(parsed.text("jwt-file")).absolute())
-    if parsed.switch("ephemeral"):
-        wanted["ephemeral"] = True
+    given = machine_string(invitation)
+    if invitation and not given and present.get("join_file") == MACHINE_STRING:  # the agent would undo that join
+        raise CommandFailed(
+            f"this machine joins with a JWT; to use a join string, first remove join_file from {WORKLOAD}"
+        )
+    wanted = _wanted(parsed, has_string=given is not None)
     if wanted and not given and present.get("join_file") != MACHINE_STRING:
         raise UsageError(
             "-jwt-command, -jwt-file and -ephemeral need a machine string, from `caserver invite -method=NAME`"
@@ -55,6 +48,17 @@ def machine_settings(
     if differing := [key for key, value in wanted.items() if present.get(key, value) != value]:
         raise CommandFailed(f"{WORKLOAD} has another {' and '.join(differing)}; edit that file, and run install again")
     return {key: value for key, value in wanted.items() if key not in present}
+
+
+def _wanted(parsed: Parsed, *, has_string: bool) -> dict[str, str | bool]:
+    wanted: dict[str, str | bool] = {"join_file": MACHINE_STRING} if has_string else {}
+    if parsed.text("jwt-command"):
+        wanted["jwt_command"] = parsed.text("jwt-command")
+    if parsed.text("jwt-file"):
+        wanted["jwt_file"] = str(Path(parsed.text("jwt-file")).absolute())
+    if parsed.switch("ephemeral"):
+        wanted["ephemeral"] = True
+    return wanted
 
 
 def plan_machine_string(machine: Machine, given: MachineString) -> None:

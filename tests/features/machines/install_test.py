@@ -105,3 +105,5 @@ def test_a_join_string_is_refused_on_a_machine_that_joins_with_a_jwt(system, giv
         system.workload(given, *WEB)
 
     assert system.files() == files
+    system.write(WORKLOAD, system.text(WORKLOAD).replace("join_file", "# join_file"))
+    system.workload(given, "-dry-run", *WEB)
