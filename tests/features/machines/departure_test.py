@@ -49,6 +49,16 @@ async def test_a_revocation_waits_for_a_stopped_machine_unless_it_has_left(fleet
     assert named == ["cloud-stopped"] * has_left
 
 
+async def test_the_plan_of_a_withdrawal_names_a_machine_that_has_left(fleet):
+    await shut_down(fleet, (await machine(fleet, "vm-1"))[1])
+    old = fleet.state.active_root.id
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+
+    plan = read(await put(fleet.world, f"/v1/connect/ca/withdraw?plan&root={old}"))
+
+    assert [each.rpartition(": ")[2] for each in plan["Warnings"] if "reported a shutdown" in each] == ["cloud-vm-1"]
+
+
 async def test_a_copy_of_the_key_cannot_end_the_wait_for_the_original(fleet):
     world, (key, original) = fleet.world, await machine(fleet, "vm-1")
     for disk in "ab":

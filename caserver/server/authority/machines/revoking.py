@@ -84,13 +84,13 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
 
 
 def departure_warnings(state: CAState) -> list[str]:
-    """Name the hosts that a revocation does not wait for. Without systemd, the end of the agent alone passes for a shutdown."""
+    """Name the hosts that no change of the roots waits for. Without systemd, the end of the agent alone passes for a shutdown."""
     if not (left := sorted(host_title(each) for each in state.acl.hosts.values() if each.kept_until)):
         return []
     return [
         (
-            "these hosts have reported a shutdown, so nothing waits for them. If a program still runs on one, it accepts the "
-            f"stolen leaves until you start its agent: {first_few(left)}"
+            "these hosts have reported a shutdown, so nothing waits for them. If a program still runs on one, it trusts the "
+            f"old roots until you start its agent: {first_few(left)}"
         )
     ]
 

@@ -22,6 +22,7 @@ from caserver.pki.chain import named
 from caserver.pki.post_quantum.parameters import CLASSICAL, type_and_bits
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
+from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
 from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
@@ -393,7 +394,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         ),
     }
     warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
-    warnings += _reported(state, census, gone, now)
+    warnings += [*_reported(state, census, gone, now), *departure_warnings(state)]
     warnings += pods_ending_with(state, census.pods, gone, now).lines()
     warnings += _chains_of_pods(state, census.pods, gone, now)
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
