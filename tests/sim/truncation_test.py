@@ -93,9 +93,10 @@ def test_a_follower_with_the_warning_has_all_entries_when_the_leader_dies(warnin
 
 
 def test_clusters_with_the_warning_never_diverge():
-    reports = [simulate(seed, steps=40, nodes=nodes) for seed, nodes in ((1, 3), (2, 5), (3, 3))]
+    # A third of the seeds has no warning, and any change of the messages draws that third anew.
+    reports = [simulate(seed, steps=40, nodes=nodes) for seed, nodes in enumerate((3, 5, 3) * 3, 1)]
 
-    assert [report.violation for report in reports] == [None, None, None]
+    assert {report.violation for report in reports} == {None}
     assert sum(report.counts.get(TRUNCATING, 0) for report in reports) > 0
     assert sum(report.counts["states compared"] for report in reports) > 0
 
