@@ -35,6 +35,15 @@ def execute(command: Sequence[str]) -> tuple[int, str]:
     return done.returncode, (done.stdout + done.stderr).decode(errors="replace").strip()
 
 
+def reload_fault() -> str:
+    """Reload the unit of the server; return why that has failed, or an empty text."""
+    try:
+        code, output = execute(["systemctl", "reload", "caserver"])
+    except OSError as exc:
+        code, output = 1, str(exc)
+    return f"`systemctl reload caserver` failed: {output}" if code else ""
+
+
 def unit_word(text: str) -> str:
     """Return a path as one word of a unit."""
     return (text if shlex.quote(text) == text else '"' + re.sub(r'["\\]', r"\\\g<0>", text) + '"').replace("%", "%%")

@@ -17,7 +17,7 @@ from caserver.cli import places, progress
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.machine import execute
+from caserver.cli.machine import execute, reload_fault
 from caserver.cli.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
@@ -118,12 +118,8 @@ def _reload(is_done: Callable[[], bool], timeout: float, refusal: Callable[[], s
     deadline, again_at = monotonic() + timeout, 0.0
     while True:
         if monotonic() >= again_at:
-            try:
-                code, output = execute(["systemctl", "reload", "caserver"])
-            except OSError as exc:
-                code, output = 1, str(exc)
-            if code:
-                return f"`systemctl reload caserver` failed: {output}"
+            if fault := reload_fault():
+                return fault
             again_at = monotonic() + _RELOAD_AGAIN
         if is_done():
             return ""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from caserver.cli import places
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.machine import execute
+from caserver.cli.machine import execute, reload_fault
 from caserver.cli.output import format_flag
 from caserver.cli.results import conclude, narrate
 from caserver.cli.seal_unit import POLL, opening_fault, require_started
@@ -92,7 +92,7 @@ def _converted(file: SecretFile, lines: Sequence[Secret], *, seals: bool) -> tup
 
 def _reload(file: SecretFile, before: Sequence[Secret], after: Sequence[Secret], *, seals: bool) -> None:
     """Keep a sealed file only if the server itself has opened it. Its sandbox may lack what the command needs."""
-    fault = _reload_fault()
+    fault = reload_fault()
     if not fault and seals and file.sealing:
         fault = _opening_fault(after, file.sealing)
     if fault and not seals:
@@ -106,16 +106,8 @@ def _reload(file: SecretFile, before: Sequence[Secret], after: Sequence[Secret],
             f"{fault}. {file.path} stays sealed, because it cannot be written: {exc}. Do not restart the server; correct "
             "that, and run `caserver secret unseal`"
         ) from exc
-    _reload_fault()
+    reload_fault()
     raise CommandFailed(f"{file.path} is as before, because {fault}")
-
-
-def _reload_fault() -> str:
-    try:
-        code, output = execute(["systemctl", "reload", "caserver"])
-    except OSError as exc:
-        code, output = 1, str(exc)
-    return f"`systemctl reload caserver` failed: {output}" if code else ""
 
 
 def _opening_fault(lines: Sequence[Secret], sealing: Sealing) -> str:
