@@ -11,7 +11,7 @@ from caserver.server.state.machine.bars import is_barred, login_of, logins_of
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, Principal
 from caserver.server.state.stored.model import CAState, Stolen
-from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.hosts import host_title, machine_methods
 
 _FROM_LOGIN = "the token comes from a login"  # the command line prints this warning last
 
@@ -97,8 +97,7 @@ def departure_warnings(state: CAState) -> list[str]:
 
 def _after_deletion(state: CAState, stolen: Stolen) -> list[str]:
     """The state forgets the machine of a deleted host, so the revocation of that host cannot bar the machine."""
-    has_machines = any(each.config.machine_claim for each in state.acl.auth_methods.values())
-    if stolen.name or state.acl.host(stolen.id) or not has_machines:
+    if stolen.name or state.acl.host(stolen.id) or not machine_methods(state):
         return []
     return [
         (

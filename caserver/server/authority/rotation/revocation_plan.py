@@ -175,7 +175,7 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
             "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
             f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"
         )
-    deleted = {account for root_id in going for account in census.deleted_accounts.get(root_id, ())}
+    deleted = census.deleted_under(going)
     if barred := sorted(printable(each.removeprefix("login ")) for each in deleted if each.startswith("login ")):
         found.append(
             "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "

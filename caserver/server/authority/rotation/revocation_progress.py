@@ -76,7 +76,7 @@ def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], 
 
     An honest machine whose token was replaced counts as deleted until it calls. So only a stolen host is known to be gone.
     """
-    deleted = {account for root_id in going for account in census.deleted_accounts.get(root_id, ())}
+    deleted = census.deleted_under(going)
     deleted -= {f"host {each.id}" for each in stolen if each.kind == "host"}
     is_token_stolen = any(each.kind == "token" for each in stolen)
     causes = {

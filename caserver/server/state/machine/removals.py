@@ -51,6 +51,11 @@ def bars_of(state: CAState) -> Map[Principal, Bar]:
     return (state.removals and state.removals.bars) or Map()
 
 
+def barred_in(bars: Mapping[Principal, Bar]) -> set[Principal]:
+    """Return the machines and subjects that were not readmitted."""
+    return {principal for principal, bar in bars.items() if bar.readmitted_at is None}
+
+
 def merged_bars(state: CAState, snapshot: CAState) -> Map[Principal, Bar]:
     """Return the bars after a restore. Only the cluster's own readmission ends a bar, because a thief may choose the snapshot."""
     present = bars_of(state)
@@ -239,7 +244,7 @@ def _with_machines(
     for host in present:
         if host.principal and host.principal.issuer in issuers and host.id not in removals_of(snapshot).hosts:
             machines[host.principal] = host
-    barred = {principal for principal, bar in merged_bars(state, snapshot).items() if bar.readmitted_at is None}
+    barred = barred_in(merged_bars(state, snapshot))
     others = {key: each for key, each in restored.items() if not each.principal}
     return others | {each.credential: each for principal, each in machines.items() if principal not in barred}
 

@@ -22,7 +22,7 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.server.state.machine.ledger import hour_is_over
-from caserver.server.state.machine.removals import bars_of, removals_of
+from caserver.server.state.machine.removals import barred_in, bars_of, removals_of
 from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, parts_of
@@ -119,6 +119,10 @@ class Census(Struct):
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
         return [*self.behind.get(service, {}).values(), *self.unknown.get(service, {}).values()]
+
+    def deleted_under(self, root_ids: Iterable[str]) -> set[str]:
+        """Return the accounts of the deleted holders that have leaves under these roots."""
+        return {account for root_id in root_ids for account in self.deleted_accounts.get(root_id, ())}
 
     def doubt(self, root_ids: Collection[str] = ()) -> str:
         """Return why further holders may depend on these roots, by default on any; empty if all are known."""
@@ -487,8 +491,7 @@ class DeletedCallers:
 
     @cached_property
     def _barred(self) -> set[tuple[str, ...]]:
-        present = (each for each, bar in bars_of(self._state).items() if bar.readmitted_at is None)
-        return {(each.issuer, *parts_of(each.claim), each.value) for each in present}
+        return {(each.issuer, *parts_of(each.claim), each.value) for each in barred_in(bars_of(self._state))}
 
 
 def has_left(state: CAState, holder: str) -> bool:

@@ -55,3 +55,8 @@ def bar_title(state: CAState, principal: Principal) -> str:
     """Return what messages call a barred principal: the name of its former host, or the value of its claim."""
     bar = bars_of(state).get(principal)
     return (bar and bar.name) or printable(principal.value)
+
+
+def machine_methods(state: CAState) -> tuple[str, ...]:
+    """Return the names of the auth methods with which machines join."""
+    return tuple(sorted(each.name for each in state.acl.auth_methods.values() if each.config.machine_claim))

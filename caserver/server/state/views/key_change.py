@@ -15,6 +15,7 @@ from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.login import HOST_METHOD, Host
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.stored.sealed import sealed_key_id
+from caserver.server.state.views.hosts import machine_methods
 
 
 class KeyVerdict(Struct, frozen=True):
@@ -206,11 +207,6 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
         for each in machine_methods(state)
     )
     return files, hosts, *machines
-
-
-def machine_methods(state: CAState) -> tuple[str, ...]:
-    """Return the names of the auth methods with which machines join."""
-    return tuple(sorted(each.name for each in state.acl.auth_methods.values() if each.config.machine_claim))
 
 
 def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:

@@ -9,11 +9,10 @@ from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
-from caserver.server.state.machine.bars import is_barred
 from caserver.server.state.machine.claims import NO_GRANT, granted_services, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.removals import bars_of, predates_removal
+from caserver.server.state.machine.removals import barred_in, bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.custody import Keeper
@@ -226,7 +225,7 @@ def _lost_key_warnings(before: CAState, after: CAState) -> Iterator[str]:
 
 
 def _bar_warnings(before: CAState, after: CAState) -> Iterator[str]:
-    back = (each for each in bars_of(after) if is_barred(after, each) and not is_barred(before, each))
+    back = barred_in(bars_of(after)) - barred_in(bars_of(before))
     if names := sorted(bar_title(after, each) for each in back):
         yield f"the snapshot bars these machines or subjects: {first_few(names)}; `caserver readmit` ends a bar"
 
