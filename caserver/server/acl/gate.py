@@ -175,6 +175,13 @@ class Gate:
         """Return the caller's token, or the anonymous one; None if the token is unknown or has expired."""
         return self._valid(self._log.state, caller.token)
 
+    def own_token(self, caller: Caller) -> Token:
+        """Return the token that the caller has sent; PermissionDenied if it has sent none, or an invalid one."""
+        token = None if caller.token is None else self.token(caller)
+        if token is None:
+            raise PermissionDenied(UNKNOWN_TOKEN)
+        return token
+
     def _valid(self, state: CAState, secret: Secret | None) -> Token | None:
         token = self._token(state, secret)
         if token is None or token.expires_at is None:

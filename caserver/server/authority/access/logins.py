@@ -24,7 +24,7 @@ from caserver.server.acl.auth_methods import (
     public_part,
 )
 from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, tests_presence
-from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, TokenHasher
+from caserver.server.acl.gate import DENIED, Gate, TokenHasher
 from caserver.server.acl.machines.checks import check_machine_claim, open_door
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
@@ -180,9 +180,7 @@ class Logins:
         return SetToken(caller.request_id, now, token, 0)
 
     def _log_out(self, _state: CAState, caller: Caller, _request: LogOut) -> ACLCommand:
-        token = None if caller.token is None else self._gate.token(caller)
-        if token is None:
-            raise PermissionDenied(UNKNOWN_TOKEN)
+        token = self._gate.own_token(caller)
         if not token.auth_method:
             raise PermissionDenied(DENIED)
         return DeleteToken(caller.request_id, self._writes.now, token.accessor_id)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from caserver.errors import Conflict, InvalidRequest, NotFound, PermissionDenied
-from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate
+from caserver.server.acl.gate import DENIED, Gate
 from caserver.server.acl.machines.principals import named_principal
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
@@ -42,9 +42,7 @@ class Presence:
         If it ended at once, a thief could vanish from the list of hosts before the revocation. And a copied JWT could take
         the place of a machine that only restarts.
         """
-        token = None if caller.token is None else self._gate.token(caller)
-        if token is None:
-            raise PermissionDenied(UNKNOWN_TOKEN)
+        token = self._gate.own_token(caller)
         host = state.acl.host(token.subject) if token.auth_method == HOST_METHOD else None
         if host is None:
             raise PermissionDenied(DENIED)
