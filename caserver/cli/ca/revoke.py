@@ -68,9 +68,8 @@ _RESTART = (
     "         To be sure, restart such programs. etcd and Mosquitto, for example, read roots only at their\n"
     "         start: until then they accept the stolen leaves, and reject new ones. See: caserver help stolen-host"
 )
-_VERB = re.compile(
-    r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|Block|eras)e?(?= )"
-)  # in the steps of a report
+# The verbs in the steps of a report.
+_VERB = re.compile(r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|Block|eras)e?(?= )")
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
 
 Send = Callable[[Mapping[str, str]], Report]

@@ -1,4 +1,4 @@
-"""When the agent joins, and which failures it waits out. ``joining`` does the join itself."""
+"""Starts the join of an agent, and repeats it after a temporary failure. ``joining`` does the join itself."""
 
 from __future__ import annotations
 

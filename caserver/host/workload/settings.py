@@ -127,10 +127,11 @@ def read_settings(
     warnings, doubts = list[Fault](), list[Fault]()
     access = _with_jwts(top, access, warnings.append)
     departs = isinstance(access.credentials, JoinedHost) and access.credentials.departs
+    is_sidecar = top.flag("ephemeral") and not departs
     settings = Settings(
         access=access,
-        holder=_holder(top, access, is_ephemeral=top.flag("ephemeral") and not departs),
-        ephemeral=top.flag("ephemeral") and not departs,
+        holder=_holder(top, access, is_ephemeral=is_sidecar),
+        ephemeral=is_sidecar,
         socket=_socket(top),
         metrics=read_metrics(top),
         log_level=read_log_level(top),

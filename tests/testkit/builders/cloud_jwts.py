@@ -1,6 +1,6 @@
 """JWTs in the documented forms of AWS, Google Cloud and Azure, for the auth methods in ``deploy/examples/machines``.
 
-They keep the placeholders of those files, and are signed with a key of the tests.
+They use words such as ISSUER_ID as those files do, so that the tests read the files unchanged. A key of the tests signs them.
 """
 
 import json

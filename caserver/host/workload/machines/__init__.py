@@ -1,4 +1,4 @@
-"""A machine that joins with a JWT of its platform: where it gets the JWT, how it joins, and how it leaves."""
+"""The agent on a machine that joins with a JWT of its platform: the source of the JWT, the login, and the departure."""
 
 from pathlib import Path
 

@@ -68,14 +68,14 @@ class MachineLogin(HostLogin):
         super().__init__(None, key_file, clock=runtime.clock, entropy=runtime.entropy)
         self._auth_method, self._source, self._on_join = auth_method, source, on_join
         self._unanswered = "", -inf  # a JWT that no server has judged yet, and until when it is sent again (monotonic)
-        self.is_own_key = False  # until the servers have compared the key with a JWT, it may be from a copied disk
+        self._is_own_key = False  # until the servers have compared the key with a JWT, it may be from a copied disk
 
     def send(self, call: Call) -> Answer:
         """Return the answer with a token; ClientError."""
         key, answer = self.accepted(call)
         if key.file != self._key_file:
             adopt(self._key_file, key)
-            self.is_own_key = True
+            self._is_own_key = True
             self.caller += 1
             self._on_join(answer)
         return answer
@@ -89,7 +89,7 @@ class MachineLogin(HostLogin):
         if present is None:
             return self._with_jwt(call, None)
         with_key = partial(Proofs(call, self._clock).send, present)
-        if self.is_own_key:
+        if self._is_own_key:
             try:
                 return present, with_key()
             except UnknownHost:
@@ -118,5 +118,5 @@ class MachineLogin(HostLogin):
         self._unanswered = "", -inf
         if found is None:
             raise ClientError(f"this machine cannot join with the auth method {self._auth_method}: {proofs.refusal}")
-        self.is_own_key = found[0] is present  # a new key counts only when it is stored
+        self._is_own_key = found[0] is present  # a new key counts only when it is stored
         return found

@@ -1,1 +1,1 @@
-"""Which machine a JWT names, and which auth methods and binding rules can tell machines and customers apart."""
+"""Reads the identity of a machine from its JWT, and checks the auth methods and binding rules for machines."""

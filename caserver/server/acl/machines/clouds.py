@@ -1,4 +1,4 @@
-"""What the JWTs of AWS, Google Cloud and Azure say about a machine, and which of their claims are traps."""
+"""The issuers of AWS, Google Cloud and Azure, with the claims that identify a machine or a customer."""
 
 from __future__ import annotations
 

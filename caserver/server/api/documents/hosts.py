@@ -81,7 +81,7 @@ class BarAnswer(Document, frozen=True, omit_defaults=True):
 
 
 class MachineStringAnswer(Document, frozen=True):
-    """What a machine needs to find and verify the servers, and to join with a JWT. It has no secret."""
+    """Machine string of an auth method, with the addresses and the CAs of the servers. It has no secret."""
 
     auth_method: str
     join: Annotated[str, Meta(description="The machine string.")]

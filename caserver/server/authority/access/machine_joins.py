@@ -55,9 +55,8 @@ def _host(state: CAState, bearer: Bearer, credential: bytes, now: int) -> Host:
     services, principal = bearer.services(state), bearer.principal
     if len(services) > SERVICES_MAX:
         raise Explained(f"the binding rules give this machine {len(services)} services; the limit is {SERVICES_MAX}")
-    host_id = new_id(
-        hashlib.sha256(principal.id.encode() + credential).digest()[:16]
-    )  # the same for a repeated request
+    # A repeated request gets the same ID.
+    host_id = new_id(hashlib.sha256(principal.id.encode() + credential).digest()[:16])
     name = _name(state.acl, bearer.method.name, printable(principal.value), host_id)
     host = Host(host_id, "", services, credential, now, None, name=name, principal=principal)
     if conflict := key_conflict(state, credential, host):

@@ -1,4 +1,4 @@
-"""What a revocation does about the JWTs of the thief, and what it must say about them. Pure functions."""
+"""The bars that a revocation adds, and its warnings about logins and machines. Pure functions."""
 
 from __future__ import annotations
 

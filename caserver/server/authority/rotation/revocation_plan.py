@@ -51,12 +51,10 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
     further deletion: the name may mean that host, whose name the state has forgotten.
     """
     former = repeated(state, wanted)
-    if (
-        wanted.bars_login
-    ):  # a new bar needs a new root, because the thief may have logged in since an earlier revocation
-        return new_bar(state, former or _known(state, wanted, now)) or newly_stolen(
-            state, Stolen("token", wanted.id), now
-        )
+    if wanted.bars_login:
+        # A new bar needs a new root, because the thief may have logged in since an earlier revocation.
+        barring = new_bar(state, former or _known(state, wanted, now))
+        return barring or newly_stolen(state, Stolen("token", wanted.id), now)
     if former and is_unfinished(state):
         return None
     covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)

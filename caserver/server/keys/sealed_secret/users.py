@@ -33,7 +33,8 @@ def service_user(data_dir: Path | None) -> pwd.struct_passwd | None:
 def foreign_writer(files: Iterable[Path], user: int) -> str:
     """Return who but root and ``user`` can change one of these files, with the remedy; empty if nobody can.
 
-    This prevents that root runs the command of an unprivileged user, or hands the secret to that command.
+    This prevents that root runs the command of a third user, or hands the secret to that command. ``user`` owns the
+    ``data_dir`` that these files name, so the operator must still trust the settings that root is given.
     """
     for file in files:
         real = Path(os.path.realpath(file))
