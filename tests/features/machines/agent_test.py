@@ -23,12 +23,11 @@ from caserver.host.workload.join_attempts import first_join, note_return
 from caserver.host.workload.machines.departure import is_shutting_down
 from caserver.host.workload.machines.jwts import jwt_of as read_jwt
 from caserver.host.workload.settings import read_settings
-from tests.contract.acl_world import guarded
 from tests.contract.revoking import read
 from tests.features.hosts.api_test import hosts
 from tests.features.hosts.joining_test import Machine, answering, invitation
 from tests.features.logins.api_test import post
-from tests.features.machines.rig import delete, jwt_of, readmit, set_up
+from tests.features.machines.rig import delete, jwt_of, readmit
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.judges.leaks import files_in, leaks
@@ -66,13 +65,6 @@ class Instance(Machine):
         await asyncio.to_thread(login.token)
         acl = self.world.log.state.acl
         return acl.host(max(acl.tokens.values(), key=lambda each: each.create_index).subject).name
-
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded() as found:
-        await set_up(found)
-        yield found
 
 
 @pytest_asyncio.fixture

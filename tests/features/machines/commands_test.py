@@ -2,22 +2,12 @@
 
 import json
 
-import pytest_asyncio
-
-from tests.contract.acl_world import guarded
 from tests.contract.revoking import read
 from tests.features.hosts.commands_test import run  # noqa: F401 - a fixture
 from tests.features.logins.api_test import post
 from tests.features.machines.rig import bars, join, joined, jwt_of, log_in, set_up
 
 # ruff: noqa: F811 - the fixture
-
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded() as found:
-        await set_up(found)
-        yield found
 
 
 async def test_a_deleted_machine_is_listed_as_barred_until_it_is_readmitted(world, run):

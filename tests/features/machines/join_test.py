@@ -3,7 +3,6 @@
 import asyncio
 
 import pytest
-import pytest_asyncio
 from structlog.testing import capture_logs
 
 from caserver.server.state.machine.codec import decode_state, encode_state
@@ -28,13 +27,6 @@ from tests.features.machines.rig import (
 )
 from tests.testkit.builders import jwts
 from tests.testkit.judges.leaks import leaks
-
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded() as found:
-        await set_up(found)
-        yield found
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"])
