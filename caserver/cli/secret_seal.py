@@ -133,7 +133,8 @@ def _report(
         if not all(is_sealed(each) for lines in before for each in lines):
             narrate(
                 parsed,
-                "A secret that was plain may survive on the disk. When all is sealed, run `caserver secret change`.",
+                "A secret that was plain may survive on the disk. When all is sealed, run `caserver secret change`.\n"
+                "Then run `caserver rotate`, because that secret also opens the key of the present root CA.",
             )
     else:
         narrate(parsed, f"Stored the plain secret in {names}.")

@@ -157,7 +157,8 @@ def test_a_folder_moves_to_sealed_and_back(plain, service, capsys):
 
     assert main(["secret", "seal", f"-dir={plain}"], {}) == 0
     assert not leaks(files_in(plain), secret, former)
-    assert "may survive on the disk" in capsys.readouterr().out
+    said = capsys.readouterr().out
+    assert ("may survive on the disk" in said, "`caserver rotate`" in said) == (True, True)
     assert main(["secret", "seal", f"-dir={plain}"], {}) == 0
     assert "may survive on the disk" not in capsys.readouterr().out
     assert main(["secret", "unseal", f"-dir={plain}"], {}) == 0
