@@ -48,6 +48,11 @@ class Instance:
         self.agent = stack.enter_context(WorkloadAgent(self.host.directory, *self.flags, environ=environ))
 
 
+def has_same_roots(one, other):
+    """The roots need no token, so even the agent of a barred machine drops the withdrawn ones."""
+    return (one.files / "roots.pem").read_text() == (other.files / "roots.pem").read_text()
+
+
 def curl(web, files, roots):
     """Return what nginx answers to a client."""
     port = web.host.port(8443)
@@ -121,7 +126,7 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
 
             def tries_again():
                 stolen.agent.reload()
-                return "an operator has barred" in stolen.agent.log or None
+                return ("an operator has barred" in stolen.agent.log and has_same_roots(stolen, web)) or None
 
             wait_for("the refusal of the thief", tries_again, poll=0.5)
             (admin.home / "jwt").write_text(platform.jwt(stolen.address))
