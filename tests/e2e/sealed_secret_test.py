@@ -127,6 +127,20 @@ def test_without_openbao_running_servers_go_on_and_a_starting_one_keeps_trying(s
     servers.wait_for_log("settings reloaded", lost)
 
 
+def test_a_running_cluster_moves_to_plain_and_back_one_server_at_a_time(site):
+    servers = site.servers
+    for verb, is_sealed in (("unseal", False), ("seal", True)):
+        for node in servers:
+            servers.on(node).export(CASERVER_CLUSTER_SECRET_FILE=str(site.file_of(node)))
+            servers.on(node).run(f"caserver secret {verb} -no-reload -config-dir=/etc/caserver/conf.d")
+
+            assert site.file_of(node).read_text().startswith("sealed:") == is_sealed
+            assert node.put("/v1/agent/reload", token=site.token).status == HTTPStatus.OK
+            ready = node.get("/v1/status/ready").text
+            assert ("SecretNotOpened" in ready, "SecretNotSealed" in ready) == (False, not is_sealed)
+            assert all(signs(each, site.token, f"{verb}-{node.name}") for each in servers)
+
+
 def test_a_change_of_the_secret_a_new_server_and_the_offline_commands_write_no_plain_secret(site):
     servers, (old,) = site.servers, site.secrets()
 
