@@ -6,6 +6,7 @@ if it cannot act twice.
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
@@ -122,7 +123,7 @@ class Failover(Client):
             else:
                 self._reported.discard(server.address)
                 return answer
-        raise _in_doubt(unsettled or min(failures, key=lambda each: isinstance(each, ConnectionFailed)), unsettled)
+        raise _in_doubt(unsettled or max(failures, key=_progress), unsettled)
 
     def _leave(self, server: ClientSettings, error: ClientError, *, is_last: bool) -> None:
         self._servers = [*(each for each in self._servers if each is not server), server]
@@ -138,6 +139,12 @@ def _is_of_one_server(error: ClientError) -> bool:
         return isinstance(error, ConnectionFailed)
     is_unavailable = error.status == HTTPStatus.SERVICE_UNAVAILABLE and not error.text.startswith("{")
     return is_unavailable or error.text.startswith(NO_LEADER)
+
+
+def _progress(error: ClientError) -> tuple[bool, bool, bool]:
+    """Return whether an attempt got an answer, a connection, or a handshake. The one that got furthest explains most."""
+    is_answered, is_connected = not isinstance(error, ConnectionFailed), not isinstance(error, NotConnected)
+    return is_answered, is_connected, isinstance(error.__cause__, ssl.SSLError)
 
 
 def _may_have_acted(error: ClientError) -> bool:

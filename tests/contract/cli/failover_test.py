@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import ssl
 import threading
 from contextlib import asynccontextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -14,6 +15,7 @@ from caserver.cli.waiting import pause
 from caserver.client import ClientSettings
 from caserver.client.connection import Kept
 from tests.contract.acl_world import MASTER, guarded, made_token
+from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted import scripted_server
 
 
@@ -127,6 +129,19 @@ def test_an_error_of_a_server_explains_more_than_a_refused_connection(lost, caps
         assert main(["connect", "ca", "roots"], shell(lost, second.address)) == 1
 
     assert capsys.readouterr().err.endswith("(No cluster leader)\nFind out why: caserver connect ca doctor\n")
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_an_untrusted_certificate_explains_more_than_a_refused_connection(lost, is_first, tmp_path, capsys):
+    pair, context = WebCA(tmp_path).issue("server"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    with scripted_server(context) as running:
+        servers = [f"https://{each}" for each in (running.address, lost)][:: 1 if is_first else -1]
+        assert main(["roots", f"-ca-file={WebCA(tmp_path, 'other').file}"], shell(*servers)) == 1
+
+    *_, cause, remedy = capsys.readouterr().err.splitlines()
+    assert f"the HTTPS certificate of https://{running.address} is not trusted" in cause
+    assert remedy.startswith("Name the CA")
 
 
 @pytest.mark.parametrize("command", ["reload", "info", "members -http-addr={}"])
