@@ -93,6 +93,13 @@ _RULES = (
     # The answer
     (r"Unexpected response code: (\d+) \(\)", r"the server has answered with status \1"),
     (r"(?s)Unexpected response code: \d+ \((.*)\)(?=\n|\Z)", r"\1"),
+    (
+        r"(?m): caserver serves only the CA endpoints of .*$",
+        (
+            ": the server does not know this request\nIt probably runs an older release; `caserver upgrade` shows the "
+            "release of each server. If the address of the server has a path, check that path, too."
+        ),
+    ),
     (r"(?m)\bNo cluster leader$", "the cluster has no leader"),
     (
         r'(?m)^(Cannot (?:\w+ (?:token|policy) ".*"|clone token|read current token)): ACL not found$',
