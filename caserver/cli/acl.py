@@ -39,9 +39,10 @@ Document = dict[str, Any]
 class ACL:
     """Calls to ``/v1/acl``, and the output of one command."""
 
-    def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
+    def __init__(self, parsed: Parsed, environ: Mapping[str, str], api: API | None = None) -> None:
+        """``api`` is for a command that has one already; they then share a connection."""
         self.parsed, self._environ = parsed, environ
-        self._api = API(parsed, environ)
+        self._api = api or API(parsed, environ)
         self._answer: Answer | None = None
 
     @property

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import io
-import json
 import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import redirect_stdout, suppress
-from dataclasses import dataclass, field, replace
+from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from typing import Any
@@ -17,18 +15,19 @@ from typing import Any
 from caserver.cli import review_rows
 from caserver.cli.acl import ACL
 from caserver.cli.api import API, api_flags
+from caserver.cli.ca.checkup import Checkup
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.management import read_access
-from caserver.cli.output import complain, format_flag, server_now
+from caserver.cli.output import complain, format_flag, server_now, with_short_remedies
 from caserver.cli.results import show_data
 from caserver.cli.review_rows import LOGINS, MANAGEMENT, Row
 from caserver.cli.style import is_released, respelled
-from caserver.cli.verbs import VERBS
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import go_duration
 from caserver.common.text.times import format_time
+from caserver.pki.checks import as_documents
 
 _CA = "/v1/connect/ca"
 _DESCRIPTION_MAX = 30  # characters
@@ -153,11 +152,9 @@ def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[
     }
 
 
-def _health(parsed: Parsed, environ: Mapping[str, str]) -> list[Any]:
+def _health(api: API) -> list[Any]:
     """Return the failures and warnings of ``doctor``."""
-    with redirect_stdout(io.StringIO()) as printed:
-        VERBS["doctor"].run(replace(parsed, given={**parsed.given, "format": "json"}), environ)
-    return [each for each in json.loads(printed.getvalue())["Checks"] if each["Remedy"]]
+    return [each for each in with_short_remedies(as_documents(Checkup(api).check_all())) if each["Remedy"]]
 
 
 def _objects(rows: list[Row], unread: list[str], record: _Record | None) -> list[dict[str, Any]]:
@@ -189,7 +186,7 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
     now = server_now(answer.headers) or local_time()
     since = _since(parsed.text("since"), now) if "since" in parsed.given else None
     unread, errors = list[str](), list[str]()
-    for kinds, read in _readers(api, ACL(parsed, environ)).items():
+    for kinds, read in _readers(api, ACL(parsed, environ, api)).items():
         try:
             rows += list(read())
         except CommandFailed as exc:
@@ -202,7 +199,7 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
         record = _Record(since) if since else None
         errors.append(str(exc))
     try:
-        problems = _health(parsed, environ)
+        problems = _health(api)
     except CommandFailed as exc:
         errors.append(str(exc))
     report = {

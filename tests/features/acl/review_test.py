@@ -1,8 +1,11 @@
 """``operator review`` and ``acl token replace -delete-others``, with a real leader."""
 
+import asyncio
+
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from caserver.cli import main
 from caserver.cli.management import ANONYMOUS
 from tests.contract.acl_world import MASTER, get, made_token, put
 from tests.contract.revoking import read
@@ -64,3 +67,12 @@ async def test_only_the_new_management_token_survives(world, run, tmp_path):
 )
 async def test_a_wrong_time_is_refused(run, since, says):
     assert says in await run(f"operator review -since={since}", 1)
+
+
+async def test_the_review_warns_only_once_of_an_ignored_token(world, tmp_path, capsys):
+    (file := tmp_path / "token").write_text(MASTER)
+    words = ["review", f"-http-addr={hosts_test.address(world)}", f"-token-file={file}", "-token=other"]
+
+    assert await asyncio.to_thread(main, words, {}) == 0
+
+    assert capsys.readouterr().err.count("-token is ignored") == 1
