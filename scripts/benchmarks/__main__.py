@@ -6,6 +6,7 @@ The load generator shares the machine with the servers, so real servers are fast
 from __future__ import annotations
 
 import argparse
+import sys
 from pathlib import Path
 from types import ModuleType
 
@@ -52,7 +53,9 @@ def parse() -> argparse.Namespace:
     waiters_options = add("waiters", waiters)
     waiters_options.add_argument("--clients", type=int, default=10_000, help="default 10000")
     add("start", start)
-    add("commands", commands).add_argument("--rounds", type=int, default=21, help="default 21")
+    starts = add("commands", commands)
+    starts.add_argument("--rounds", type=int, default=21, help="default 21")
+    starts.add_argument("--environment", type=Path, default=sys.prefix, help=argparse.SUPPRESS)  # set by scripts/bench
     add("overload", overload, seconds=30)
     add("commit", commit, seconds=5)
     add("peers", peers, seconds=2)

@@ -13,8 +13,10 @@ import pytest
 
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.programs import softhsm
+from tests.testkit.programs.consul import find_program
 from tests.testkit.programs.kubernetes import missing_programs
 from tests.testkit.programs.new_openssl import needs_new_openssl
+from tests.testkit.trials.command_site import COMMANDS
 
 
 def bench(*arguments: str) -> str:
@@ -50,6 +52,14 @@ def test_leaves_below_an_mldsa_root_are_measured() -> None:
     _, _, *rows, _ = bench("mldsa", "--rounds=1", "--seconds=1", "--connections=4", "--clients=5").splitlines()
 
     assert [int(row[26:35]) > 0 for row in rows] == [True] * 5
+
+
+@pytest.mark.skipif(find_program() is None, reason="no Consul 1.8 client; scripts/consul downloads one")
+def test_commands_are_measured_beside_consul_and_their_libraries() -> None:
+    rows = [row.split(maxsplit=5) for row in bench("commands", "--rounds=1").splitlines()]
+
+    measured = {title for milliseconds, *_, title in rows if int(milliseconds) > 0}
+    assert measured >= {"Consul", "secret: its libraries alone", *COMMANDS}
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:

@@ -22,6 +22,11 @@ CASERVER = str(Path(sys.executable).with_name("caserver"))
 ROTATIONS = 2  # so that the commands meet several roots and cross-signed certificates
 _CONFIG = "-config-file=cluster/ca1/agent.hcl"
 _FRESH = count()
+_USUAL_SETUP = (
+    "jwt-issuer enable",
+    "policies create -name=monitoring -rules=@monitoring.hcl",
+    "tokens create -policy-name=monitoring",
+)
 
 _FOR_KEYS = frozenset({"msgspec", "cryptography"})
 _FOR_CERTIFICATES = _FOR_KEYS | {"cryptography.x509"}
@@ -33,7 +38,7 @@ COMMANDS: Mapping[str, frozenset[str]] = {
     **dict.fromkeys(
         (
             *("version", "help backup", "completion bash", "connect ca get-config", "connect ca roots"),
-            *("config", "roots", "hosts", "services", "cluster", "partners", "tokens", "policies", "auth-methods"),
+            *("config", "roots", "hosts", "services", "cluster", "partners", "policies", "auth-methods"),
             *("status", "doctor", "forecast", "upgrade", "reload", "rotate -dry-run"),
             *("cert web", "cert web -cert-out={new}.crt -key-out={new}.key", "sign web.csr"),
             *("invite -service=web", "jwt web -audience=shop", "restore -dry-run first.snap"),
@@ -41,7 +46,7 @@ COMMANDS: Mapping[str, frozenset[str]] = {
         frozenset(),
     ),
     **dict.fromkeys(
-        ("partners string", "backup backup.snap", "backup inspect first.snap", "review"),
+        ("partners string", "backup backup.snap", "backup inspect first.snap", "tokens", "review"),
         frozenset({"msgspec"}),
     ),
     **dict.fromkeys(("keygen", f"audit verify {_CONFIG} stopped/audit.log"), _FOR_KEYS),
@@ -113,7 +118,8 @@ def command_site(directory: Path) -> Iterator[CommandSite]:
         caserver(f"init -out=cluster {listen} ca1={LOOPBACK}")
         with _running([CASERVER, "server", _CONFIG], directory):
             repeat("cert web")
-            for command in (*["rotate"] * ROTATIONS, "jwt-issuer enable", "backup first.snap"):
+            (directory / "monitoring.hcl").write_text('operator = "read"')
+            for command in (*["rotate"] * ROTATIONS, *_USUAL_SETUP, "backup first.snap"):
                 caserver(command)
         shutil.copytree(directory / "cluster/ca1", directory / "stopped")
         stack.enter_context(_running([CASERVER, "server", _CONFIG], directory))
