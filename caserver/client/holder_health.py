@@ -34,16 +34,21 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
         checks.append(
             Check("holders", f"it is unknown who needs an old root: {found['Unknown']}", remedy, is_warning=True)
         )
-    return checks or [Check("holders", _counts(found) + (f", {more} still moving" if more else ""))]
+    return checks or [Check("holders", holder_counts(found) + (f", {more} still moving" if more else ""))]
 
 
-def _counts(found: Any) -> str:
+def holder_counts(found: Any) -> str:
     """Count the holders that are not behind. Partners are named, because no list of hosts or services has them."""
     counts = f"{found['Confirmed']} confirmed, {found['Written']} only written, {found['Unable']} unable to report"
     if partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]:
         unnamed = found["Unable"] - len(partners)
         counts += f" ({', '.join(partners)}{f' and {unnamed} more' if unnamed else ''})"
     return counts
+
+
+def is_anyone_behind(found: Any) -> bool:
+    """Return whether a holder lacks the active root, or may lack it although it is not counted as behind."""
+    return any(found[each] for each in ("HoldersBehind", "Moving", "Unattended", "Unknown"))
 
 
 def check_unattended(found: Any) -> list[Check]:

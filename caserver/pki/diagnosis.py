@@ -89,8 +89,11 @@ class TrustBundle(Struct, frozen=True):
         return [root for root in found if unexpired([root.pem], at)]
 
 
-def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
-    """Check that services accept new leaves, whichever root they know."""
+def check_bundle(bundle: TrustBundle, now: datetime, *, all_know_active: bool = False) -> Check:
+    """Check that services accept new leaves, whichever root they know.
+
+    ``all_know_active``: no service has only former roots, so the chain need not reach them.
+    """
     active = next((root for root in bundle.roots if root.active), None)
     if active is None:
         return Check("chains", "the CA has no active root and signs nothing", "follow the other problems here", now)
@@ -102,19 +105,27 @@ def check_bundle(bundle: TrustBundle, now: datetime) -> Check:
         if keys.colon_hex(key_id(each) or b"") == active.signing_key_id
     ]
     accepting = bundle.accepting(issuers, chain, now)
-    # A root may be listed only because leaves of a later former root have chains to it.
-    former = [] if _is_full(chain, accepting, now) else accepting
-    passed = [each for root in former for each in bundle.accepting(root.chain(now), (), now)]
-    refusing = [root for root in bundle.roots if root not in (*accepting, *passed) and unexpired([root.pem], now)]
+    refusing = _unreached(bundle, chain, accepting, now)
     sure = _within_overlap(bundle, issuers, chain, now)
     on_path = _on_carried_path(bundle, active, issuers, now)
-    if refusing := refusing + [root for root in sure if root not in on_path]:
+    refusing += [root for root in sure if root not in on_path]
+    if all_know_active:
+        refusing, accepting, sure = ([root for root in each if root.active] for each in (refusing, accepting, sure))
+    if refusing:
         return _refusal_check(refusing, [active, *{*on_path} & {*sure}], now)
     for root in accepting:
         anchor = load_certificate(root.pem)
         if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):
             return _strict_check("chains", root, fault, now)
     return _check_new_chains(bundle, active, issuers, now) or _acceptance_check(sure, bundle)
+
+
+def _unreached(bundle: TrustBundle, chain: list[x509.Certificate], accepting: list[Root], now: datetime) -> list[Root]:
+    """Return the roots that a service may know, but that the chain does not reach."""
+    # A root may be listed only because leaves of a later former root have chains to it.
+    former = [] if _is_full(chain, accepting, now) else accepting
+    passed = [each for root in former for each in bundle.accepting(root.chain(now), (), now)]
+    return [root for root in bundle.roots if root not in (*accepting, *passed) and unexpired([root.pem], now)]
 
 
 def _is_full(chain: Sequence[x509.Certificate], reached: Sequence[Root], now: datetime) -> bool:

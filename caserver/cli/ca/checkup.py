@@ -15,11 +15,12 @@ from caserver.cli.ca.notices import check_inherited_tokens, health_document
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import server_now
+from caserver.cli.style import is_released
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.cli.waiting import local_time
 from caserver.client import UnexpectedResponse, ca_health
 from caserver.client.algorithm_health import check_bundle_form, check_key_exchange, check_signatures
-from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation
+from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation, holder_counts, is_anyone_behind
 from caserver.client.refusals import is_unknown_token
 from caserver.pki.checks import Check, check_clock, check_service_names
 from caserver.pki.post_quantum.parameters import MLDSA
@@ -88,7 +89,7 @@ class Checkup:
         cluster = self._check_cluster()
         return [
             self.clock,
-            self._check_chains(),
+            self._with_confirmations(self._check_chains()),
             *cluster,
             *self._check_algorithms(with_key_exchange=with_key_exchange),
         ]
@@ -112,6 +113,24 @@ class Checkup:
         from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
 
         return check_bundle(self.bundle(), self.now)
+
+    def _with_confirmations(self, chains: Check) -> Check:
+        """Pass a chain that fails only with former roots, if every holder has confirmed the active root."""
+        holders = self.holders
+        if not chains.remedy or chains.is_warning or not holders or is_anyone_behind(holders):
+            return chains
+        from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
+
+        found = check_bundle(self.bundle(), self.now, all_know_active=True)
+        if holders["Confirmed"] and not (holders["Written"] or holders["Unable"]):
+            evidence = "" if found.remedy else "; all holders have confirmed the active root"
+            return found._replace(result=found.result + evidence)
+        if is_released() or (found.remedy and not found.is_warning):
+            return chains
+        return chains._replace(
+            remedy=f"check with doctor -tls that all programs have the new root; of the holders, {holder_counts(holders)}. "
+            "Then remove the old root: caserver connect ca withdraw ID"
+        )
 
     def _check_cluster(self) -> list[Check]:
         api = self._api
