@@ -13,6 +13,7 @@ from caserver.cli.ca.holders import SETTLE
 from caserver.cli.ca.issuer_check import check_issuer
 from caserver.cli.ca.notices import check_inherited_tokens, health_document
 from caserver.cli.colour import Colour, paint
+from caserver.cli.first_root import NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import server_now
 from caserver.cli.style import is_released
@@ -143,8 +144,7 @@ class Checkup:
             with suppress(NoLevels):
                 self.upgrade = read_upgrade(api, **query)
         except CommandFailed as exc:
-            self.refusal = _refusal(exc)
-            return [self.refusal, *ca_health.check_problems("this server", problems)]
+            return self._check_refused(exc, problems)
         unchecked = ", ".join(self.forecast["UncheckedServers"])
         if unchecked and all(each["Healthy"] for each in self.health["Servers"]):  # otherwise a check names the server
             self.unread["some HTTPS certificates"] = f"no answer from {unchecked}"
@@ -166,6 +166,15 @@ class Checkup:
             *(ca_health.check_cleanups(self._cleanups(), known) if is_led else ()),
             *(self._check_holders(query) if self.roots.json()["Roots"] else ()),
         ]
+
+    def _check_refused(self, failure: CommandFailed, problems: list[Any]) -> list[Check]:
+        """Return why the cluster could not be checked, and the ``problems`` that need no token."""
+        if not (may_lack_root(failure) and (why := why_no_root(self._api))):
+            self.refusal = _refusal(failure)
+            return [self.refusal, *ca_health.check_problems("this server", problems)]
+        self.refusal = Check("CA", "that needs a token", why)
+        others = [each for each in problems if each["Code"] != "CANotInitialized" and each["Reason"] != why]
+        return [Check("CA", NO_TOKENS, why), *(ca_health.check_problems("this server", others) if others else ())]
 
     def _check_holders(self, query: dict[str, str]) -> list[Check]:
         """Check the holders, and the time of a revocation; nothing on a server that is too old to know them."""

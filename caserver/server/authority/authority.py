@@ -42,7 +42,7 @@ from caserver.server.authority.federation.partners import Partners
 from caserver.server.authority.federation.refresh import Refresh
 from caserver.server.authority.federation.sequence import raise_sequence
 from caserver.server.authority.grants.services import ServiceGrants
-from caserver.server.authority.initialization import REMEDY, Initialization
+from caserver.server.authority.initialization import REMEDY, REMEDY_WITH_ACLS, Initialization
 from caserver.server.authority.jwts.keys import JWTKeys
 from caserver.server.authority.jwts.signing import JWTSigning
 from caserver.server.authority.key_reach import KeyReach
@@ -383,7 +383,8 @@ class Authority:
             await self._start(initial)
         except (CaserverError, Corrupt) as exc:
             from_settings = isinstance(exc, InvalidConfig | ProviderRefused | ProviderUnavailable)
-            self._start_error = f"{exc}\n{REMEDY}" if from_settings and not self.is_initialized else str(exc)
+            remedy = REMEDY_WITH_ACLS if self._gate.mode.enabled else REMEDY
+            self._start_error = f"{exc}\n{remedy}" if from_settings and not self.is_initialized else str(exc)
             _log.warning("the CA is not ready; retrying", error=self._start_error)
             return False
         except Exception:  # noqa: BLE001 - a bug in the CA must not end the leadership; logged with its traceback

@@ -33,9 +33,10 @@ from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.levels import common_level, require_level_for
 
 INSPECT_TIMEOUT = 30.0  # seconds
-REMEDY = (
-    "the CA is not initialized: correct ca_config in the files of all servers and run `caserver reload` there, or write a "
-    "configuration with `caserver connect ca set-config`"
+_CORRECT = "the CA is not initialized: correct ca_config in the files of all servers and"
+REMEDY = f"{_CORRECT} run `caserver reload` there, or write a configuration with `caserver connect ca set-config`"
+REMEDY_WITH_ACLS = (
+    f"{_CORRECT} send them SIGHUP (systemctl reload caserver)"  # commands need a token, and none exists yet
 )
 
 _log = structlog.get_logger("caserver.authority.initialization")

@@ -1,0 +1,36 @@
+"""Explains a refusal by a cluster without its first root. Such a cluster has no tokens, so it refuses even the right one."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from http import HTTPStatus
+
+from caserver.cli.api import API
+from caserver.cli.ca.notices import health_document
+from caserver.cli.flags import CommandFailed
+from caserver.cli.style import is_released
+from caserver.client import UnexpectedResponse
+
+NO_TOKENS = "this server has no first root yet, so it accepts no token"
+_CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # codes; the most telling one first
+
+
+def may_lack_root(failure: BaseException) -> bool:
+    """Return whether a failure is a refusal that the running command may explain in other words."""
+    cause = failure.__cause__
+    return not is_released() and isinstance(cause, UnexpectedResponse) and cause.status == HTTPStatus.FORBIDDEN
+
+
+def why_no_root(api: API) -> str:
+    """Return why the CA is not initialized; empty if it is, or if that is unknown. The requests need no token."""
+    with suppress(CommandFailed):
+        if api.get("", "/v1/connect/ca/roots", stale="")["TrustDomain"]:  # tokens exist from then on
+            return ""
+        reasons = {each["Code"]: each["Reason"] for each in health_document(api, "/v1/status/ready")["Degraded"]}
+        if cause := next((reasons[each] for each in _CAUSES if each in reasons), ""):
+            return str(cause)
+        return (
+            f"try again in a moment; if that lasts, only the leader ({api.get('', '/v1/status/leader')}) knows the "
+            "reason: read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
+        )
+    return ""
