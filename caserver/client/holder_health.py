@@ -38,12 +38,17 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
 
 
 def holder_counts(found: Any) -> str:
-    """Count the holders that are not behind. Partners are named, because no list of hosts or services has them."""
+    """Count the holders that are not behind."""
     counts = f"{found['Confirmed']} confirmed, {found['Written']} only written, {found['Unable']} unable to report"
-    if partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]:
-        unnamed = found["Unable"] - len(partners)
-        counts += f" ({', '.join(partners)}{f' and {unnamed} more' if unnamed else ''})"
-    return counts
+    return counts + partners_among_unable(found)
+
+
+def partners_among_unable(found: Any) -> str:
+    """Name the partners that cannot report, in parentheses, because no list of hosts or services has them."""
+    if not (partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]):
+        return ""
+    unnamed = found["Unable"] - len(partners)
+    return f" ({', '.join(partners)}{f' and {unnamed} more' if unnamed else ''})"
 
 
 def is_anyone_behind(found: Any) -> bool:

@@ -14,7 +14,9 @@ from caserver.cli.flags import CommandFailed
 from caserver.cli.output import complain, counted, escaped, table
 from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
+from caserver.client.holder_health import partners_among_unable
 from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.quoting import first_few
 
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
@@ -26,6 +28,11 @@ _LEAVES_PER_SECOND, _HOLDERS_PER_SECOND = 1000, 4000
 _FEW, _SOON = 100, 3  # holders, and seconds of the window, below which the next confirmation may be the last
 _BAR = 20  # characters
 _TOLD_MAX = 10  # holders that are named during a wait
+_PARTNER_REASONS, _PARTNERS_NAMED = ("Partner", "PartnerFile"), 3
+_ASK_PARTNERS = (
+    "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
+    "have our present trust bundle. See: caserver connect ca partner list"
+)
 
 Report = Mapping[str, Any]
 
@@ -69,9 +76,11 @@ class Wait:
 
     def pause(self, report: Report, holders: Sequence[Report], goal: str) -> float:
         """Show the progress, and wait until the next look; return the seconds."""
-        self._show(report, goal)
+        self._show(report, holders, goal)
         for each in escaped([each for each in holders if _needs_operator(each) or _is_planned(each)]):
-            text = f"{each['Service']} on {each['Holder']}: {each['Problem']}"
+            is_partner = each.get("Reason") in _PARTNER_REASONS and not is_released()
+            name = each["Holder"] if is_partner else f"{each['Service']} on {each['Holder']}"
+            text = f"{name}: {each['Problem']}"
             if text not in self._told and len(self._told) < _TOLD_MAX:
                 self._told.add(text)
                 self._tell(
@@ -82,10 +91,10 @@ class Wait:
         self._idle += seconds
         return seconds
 
-    def _show(self, report: Report, goal: str) -> None:
+    def _show(self, report: Report, holders: Sequence[Report], goal: str) -> None:
         is_due = self._quiet >= _SHOWN_EVERY
         if not is_released():
-            line, details = _short_progress(report, goal)
+            line, details = _short_progress(report, holders, goal)
             self._quiet = 0.0 if is_due else self._quiet
             progress.update(f"{_bar(report)}{line}{details}", line=line if is_due else "")
         elif is_due and not ((line := _progress(report, goal)) == self._shown and _has_plans(report)):
@@ -120,7 +129,8 @@ def _has_plans(report: Report) -> bool:
 
 
 def _needs_operator(holder: Report) -> bool:
-    return bool(holder.get("IsFailing")) or holder.get("Reason") in {"Silent", "Ended", "NoNewLeaf"}
+    reasons = {"Silent", "Ended", "NoNewLeaf", *(() if is_released() else ("PartnerFile",))}
+    return bool(holder.get("IsFailing")) or holder.get("Reason") in reasons
 
 
 def _is_planned(holder: Report) -> bool:
@@ -139,13 +149,27 @@ def _progress(report: Report, goal: str) -> str:
     return f"Waiting for {goal}; {'; '.join(parts)}."
 
 
-def _short_progress(report: Report, goal: str) -> tuple[str, str]:
+def _short_progress(report: Report, holders: Sequence[Report], goal: str) -> tuple[str, str]:
     """Return a line that changes only with progress, and the countdown that a terminal shows after it."""
     behind, planned = report["HoldersBehind"], max(report.get("PodSeconds", 0), report.get("DueSeconds", 0))
-    line = f"Waiting for {counted(behind, 'holder') if behind else 'the holders'} to get {goal}"
+    line = f"Waiting for {awaited(behind, holders) or 'the holders'} to get {goal}"
+    is_timed = report.get("Step") == "rotate" and report["ReissueSeconds"] and not behind  # only in a revocation
+    if is_timed and (unable := report.get("UnablePartners")):
+        line += f"; {_partners(unable)} cannot report, so this takes a fixed time"
     line += "; others are unknown" if report["Unknown"] else ""
     line += f"; the last is planned within {ceil(planned / 60)} min" if planned else ""
     return f"{line}.", f" About {report['ReissueSeconds']} s are left." if report["ReissueSeconds"] else ""
+
+
+def awaited(total: int, holders: Sequence[Report]) -> str:
+    """Count the holders that are behind, and name the partners among them."""
+    names = [each["Holder"].removeprefix("partner ") for each in holders if each.get("Reason") in _PARTNER_REASONS]
+    parts = [counted(total - len(names), "holder")] if total > len(names) else []
+    return " and ".join([*parts, _partners(names)] if names else parts)
+
+
+def _partners(names: list[str]) -> str:
+    return f"the partner{'s' if names[1:] else ''} {first_few(names, _PARTNERS_NAMED)}"
 
 
 def _bar(report: Report) -> str:
@@ -171,10 +195,11 @@ def counts(report: Report) -> list[str]:
         kinds = {
             "Confirmed": "confirmed",
             "Written": "with new files but no confirmed reload",
-            "Unable": "unable to report",
+            "Unable": f"unable to report{partners_among_unable(report)}",
         }
         parts = [f"{report[key]} {text}" for key, text in kinds.items() if report[key]]
-        return [f"Holders of leaves: {', '.join(parts)}."] if parts else []
+        advice = f"\n{_ASK_PARTNERS}" if report.get("UnablePartners") else ""
+        return [f"Holders of leaves: {', '.join(parts)}.{advice}"] if parts else []
     return [
         f"Holders: {report['Confirmed']} confirmed, {report['Written']} only written, {report['Unable']} unable to report."
     ]

@@ -14,6 +14,7 @@ from typing import Any
 
 from caserver.cli.api import API
 from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label, status_of
+from caserver.cli.ca.holders import awaited
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import CommandFailed
 from caserver.cli.lists import relative
@@ -187,7 +188,7 @@ class Verdict:
         rotation = self._status["Rotation"]
         text = f"{rotation['Moved']} of {counted(rotation['Services'], 'service')} moved to the new root"
         if behind := self._seen.holders.get("HoldersBehind"):  # a service has moved once it has a new leaf
-            text += f"; waiting for {counted(behind, 'holder')}"
+            text += f"; waiting for {awaited(behind, self._seen.holders['Holders'])}"
         return text + ("; it is unknown who else needs the old root" if rotation.get("Unknown", True) else "")
 
     def _next(self) -> str:

@@ -17,6 +17,7 @@ from caserver.server.state.views.risks import Risk
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
 Written = Annotated[Count, Meta(description="Holders that have only written files.")]
 Unable = Annotated[Count, Meta(description="Holders that cannot report, and have received what they need.")]
+UnablePartners = Annotated[tuple[str, ...], Meta(description="Trust domains of the partners that count as unable.")]
 Moving = Annotated[Count, Meta(description="Holders that have not confirmed, without a failure and still in time.")]
 Failing = Annotated[Count, Meta(description="Holders that report a failure, whether they are behind or not.")]
 AtRisk = Annotated[Count, Meta(description="Holders whose reports show that they break unless they move.")]

@@ -21,6 +21,7 @@ from caserver.server.api.documents.holders import (
     Moving,
     Straggler,
     Unable,
+    UnablePartners,
     Written,
 )
 from caserver.server.api.freshness import fresh_state
@@ -28,7 +29,7 @@ from caserver.server.api.handlers.ca_status import Doubt
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.rotation.revocation_time import RevocationTime, revocation_time
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.views.evidence import add_partners
+from caserver.server.state.views.evidence import add_partners, unable_partners
 from caserver.server.state.views.reported import Goal
 
 NAMED = 100  # holders of each kind in an answer
@@ -69,7 +70,7 @@ class Holders(Document, frozen=True):
     confirmed: Confirmed
     written: Written
     unable: Unable
-    unable_partners: Annotated[tuple[str, ...], Meta(description="Trust domains of the partners that count as unable.")]
+    unable_partners: UnablePartners
     holders_behind: Count
     moving: Moving
     failing: Failing
@@ -113,7 +114,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         confirmed=evidence.confirmed,
         written=evidence.written,
         unable=evidence.unable,
-        unable_partners=evidence.unable_partners,
+        unable_partners=unable_partners(state, evidence.findings),
         holders_behind=len(evidence.behind),
         moving=evidence.moving,
         failing=len(found.failing),

@@ -12,11 +12,20 @@ from caserver.errors import Conflict, InvalidQuery
 from caserver.pki.spiffe import check_service_name
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document, instant
-from caserver.server.api.documents.holders import Confirmed, DueSeconds, Moving, Straggler, Unable, Written
+from caserver.server.api.documents.holders import (
+    Confirmed,
+    DueSeconds,
+    Moving,
+    Straggler,
+    Unable,
+    UnablePartners,
+    Written,
+)
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.operations.ca import RevocationReport, Revoke
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
-from caserver.server.state.stored.model import Stolen
+from caserver.server.state.stored.model import CAState, Stolen
+from caserver.server.state.views.evidence import unable_partners
 from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.reported import RevocationStep, takes_reports
 
@@ -50,12 +59,13 @@ class RevocationStatus(Document, frozen=True):
     unchecked: Annotated[Count | UnsetType, Meta(description=_UNCHECKED)] = UNSET
     written: Written | UnsetType = UNSET
     unable: Unable | UnsetType = UNSET
+    unable_partners: UnablePartners | UnsetType = UNSET
     moving: Moving | UnsetType = UNSET
     due_seconds: DueSeconds | UnsetType = UNSET
     undelivered: Annotated[tuple[str, ...] | UnsetType, Meta(description="Partners that need a new file.")] = UNSET
 
     @classmethod
-    def of(cls, report: RevocationReport) -> RevocationStatus:
+    def of(cls, report: RevocationReport, state: CAState) -> RevocationStatus:
         """Build the document."""
         document = cls(
             stolen=report.stolen,
@@ -73,7 +83,7 @@ class RevocationStatus(Document, frozen=True):
         )
         if not (found := report.confirmations):
             return document
-        members = asdict(found)
+        members = asdict(found) | {"unable_partners": unable_partners(state, found.findings)}
         return replace(document, behind=tuple(map(Straggler.of, members.pop("findings"))), **members)
 
 
@@ -99,7 +109,8 @@ async def revoke(node: NodeView, call: Call) -> Reply:
         dry_run=options.flag("plan"),
         delivered=_delivered(node, call),
     )
-    return json_reply(node, call, RevocationStatus.of(await node.leader.execute(call.writer(node, request), request)))
+    report = await node.leader.execute(call.writer(node, request), request)
+    return json_reply(node, call, RevocationStatus.of(report, node.log.state))
 
 
 def _delivered(node: NodeView, call: Call) -> tuple[str, ...] | UnsetType:

@@ -73,7 +73,6 @@ class Evidence(Struct):
     confirmed: int = 0  # a program has the goal in effect
     written: int = 0  # the goal is in files
     unable: int = 0  # they cannot report, and nothing shows that they are behind
-    unable_partners: tuple[str, ...] = ()  # trust domains of the partners among them
     unchecked: int = 0  # of all three kinds: they have files, and their program may have loaded nothing
     findings: list[Finding] = field(default_factory=list)  # callers take turns, so that none displaces the others
     moving: int = 0  # behind, but without a failure and still in time
@@ -121,7 +120,6 @@ def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing,
         evidence.has_unseen = True  # its hosts report to its own servers
         if (finding := _of_partner(state, partner, goal, timing, delivered)) is None:
             evidence.unable += 1
-            evidence.unable_partners += (partner.trust_domain,)
             continue
         found.append(finding)
         evidence.awaited += 1
@@ -132,10 +130,20 @@ def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing,
     evidence.findings = [*found, *evidence.findings]
 
 
+def unable_partners(state: CAState, findings: Iterable[Finding]) -> tuple[str, ...]:
+    """Return the trust domains that ``add_partners`` has counted as unable to report: those without a finding."""
+    behind = {each.holder for each in findings}
+    return tuple(each.trust_domain for each in partners_of(state) if may_trust(each) and _title(each) not in behind)
+
+
+def _title(partner: Partner) -> str:
+    return f"partner {partner.trust_domain}"
+
+
 def _of_partner(
     state: CAState, partner: Partner, goal: Goal, timing: Timing, delivered: Collection[str]
 ) -> Finding | None:
-    name = f"partner {partner.trust_domain}"
+    name = _title(partner)
     if partner.endpoint.profile == "file":
         return None if partner.trust_domain in delivered else Finding(ALL_SERVICES, name, Reason.PARTNER_FILE)
     if not (lacks_root(state, partner) or (goal.step is RevocationStep.WITHDRAW and trusts_withdrawn(state, partner))):

@@ -1,0 +1,75 @@
+"""``revoke`` and ``rotate -wait`` name each partner that they count, and say what to do."""
+
+import sys
+
+import pytest
+
+from caserver.cli import progress
+from caserver.cli.ca.follow import follow
+from caserver.cli.style import styled
+from tests.contract.partners import ROUND_TRIP
+from tests.contract.revoking import read
+from tests.features.federation import commands_test
+from tests.features.holders.reports_test import add_file_partner
+
+net, world, run = commands_test.net, commands_test.world, commands_test.run
+
+
+@pytest.fixture
+def us(net):
+    return net.hosts["us.test"]
+
+
+def short_names():
+    return styled({}, uses_names=True, is_released=False)
+
+
+async def add_caserver(net, us):
+    eu = await net.cluster("eu", config={"trust_domain": "eu.example"})
+    read(await us.add(eu))
+    read(await eu.add(us))
+    await net.clock.advance(ROUND_TRIP)
+
+
+async def test_a_rotation_names_the_partner_that_it_waits_for_and_that_cannot_report(net, us, run):
+    await add_caserver(net, us)
+    await us.agent("web-1")
+    net.cut.add("us.test")
+    await us.do("rotate")
+    assert "waiting for 1 holder and the partner eu.example" in " ".join((await run("status", None)).split())
+    net.cut.clear()
+
+    with short_names():
+        await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause))
+
+    assert "1 confirmed, 1 unable to report (partner eu.example).\n" in us.told[-1]
+    assert "Ask the operator of each partner" in us.told[-1]
+
+
+async def test_a_revocation_names_the_partner_in_each_wait(net, us, capsys):
+    await add_caserver(net, us)
+    await us.agent("web-1")
+    await us.agent("web-2")
+
+    with short_names(), progress.shown_on(sys.stdout):
+        await us.revoke({"host": "web-1"})
+
+    waits = capsys.readouterr().out
+    assert "Waiting for 1 holder to get the new trust bundle" not in waits
+    assert "Waiting for the partner eu.example to get the new trust bundle" in waits
+    assert "the partner eu.example cannot report" in waits
+
+
+async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_result(us, run):
+    await add_file_partner(us)
+    await us.agent("web-1")
+
+    with short_names():
+        await us.revoke({"service": "web"})
+
+    assert [
+        each for each in us.told if each.startswith("Waiting for partner eu.example: it has our bundle as a file; give")
+    ]
+    assert read(await us.ask({}))["UnablePartners"] == []
+    await us.revoke({"delivered": "eu.example"})
+    assert "1 unable to report (partner eu.example).\n" in await run("revoke -continue -delivered=eu.example")
