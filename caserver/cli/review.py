@@ -17,6 +17,7 @@ from caserver.cli.acl import ACL
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.checkup import Checkup
 from caserver.cli.colour import Colour, paint
+from caserver.cli.first_root import may_lack_root
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.management import read_access
 from caserver.cli.output import complain, format_flag, server_now, with_short_remedies
@@ -190,6 +191,8 @@ def _review(parsed: Parsed, environ: Mapping[str, str]) -> int:
         try:
             rows += list(read())
         except CommandFailed as exc:
+            if may_lack_root(exc) and not answer.json()["TrustDomain"]:
+                raise  # no token works yet, so every other part would fail alike
             unread += kinds
             errors.append(str(exc))
     try:

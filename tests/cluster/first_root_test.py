@@ -49,6 +49,7 @@ def run(capsys):
         "rotate",
         "revoke -all",
         "tokens read -self",
+        "review",
     ],
 )
 @pytest.mark.parametrize("token", [MANAGEMENT, ""])

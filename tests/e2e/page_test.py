@@ -18,6 +18,7 @@ from caserver.client import Client, ClientSettings
 from caserver.commands import RENAMED, with_short_names
 from caserver.pki.host_proof import make_proof
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from tests.cluster.first_root_test import without_vault
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
@@ -80,6 +81,14 @@ def test_without_a_token_only_public_facts_are_shown(cluster: Cluster, browser: 
         page.keyboard.type("00000000-aaaa-0000-0000-000000000000")
         page.keyboard.press("Enter")
         expect(page.get_by_role("alert")).to_have_text("This token is unknown or has expired.")
+
+
+def test_the_login_does_not_blame_a_token_before_the_first_root(tmp_path, browser: Browser) -> None:
+    with without_vault(tmp_path, "n1") as rootless, opened(browser, rootless.leader(), log_in=False) as page:
+        page.get_by_role("button", name="Log in").click()
+        page.get_by_label("ACL token").fill(MANAGEMENT)
+        page.keyboard.press("Enter")
+        expect(page.locator("#door-fault")).to_contain_text("no first root yet")
 
 
 def test_the_page_forgets_the_token_at_logout(cluster: Cluster, browser: Browser) -> None:

@@ -30,6 +30,11 @@ function open() {
   $('door').showModal();
 }
 
+async function whyUnknown() {
+  const { data } = await ask('/v1/connect/ca/roots?stale');
+  return data?.TrustDomain === '' ? 'This server has no first root yet, so it accepts no token.' : 'This token is unknown or has expired.';
+}
+
 async function logIn(secret) {
   try {
     const answer = await ask('/v1/acl/token/self?stale', { secret });
@@ -40,7 +45,7 @@ async function logIn(secret) {
       restart();
       return;
     }
-    patch($('door-fault'), answer.text.includes('ACL not found') ? 'This token is unknown or has expired.' : answer.text);
+    patch($('door-fault'), answer.text.includes('ACL not found') ? await whyUnknown() : answer.text);
   } catch {
     patch($('door-fault'), 'The server does not answer.');
   }
