@@ -123,13 +123,15 @@ class Checkup:
         from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
 
         found = check_bundle(self.bundle(), self.now, all_know_active=True)
-        if holders["Confirmed"] and not (holders["Written"] or holders["Unable"]):
+        doubt = ", but the servers may not know all holders" if holders.get("MayBeIncomplete", True) else ""
+        if holders["Confirmed"] and not (holders["Written"] or holders["Unable"] or doubt):
             evidence = "" if found.remedy else "; all holders have confirmed the active root"
             return found._replace(result=found.result + evidence)
         if is_released() or (found.remedy and not found.is_warning):
             return chains
+        counts = holder_counts(holders) + doubt
         return chains._replace(
-            remedy=f"check with doctor -tls that all programs have the new root; of the holders, {holder_counts(holders)}. "
+            remedy=f"check with doctor -tls that all programs have the new root; of the holders, {counts}. "
             "Then remove the old root: caserver connect ca withdraw ID"
         )
 

@@ -6,8 +6,11 @@ import pytest
 from cryptography import x509
 
 from caserver.common.text import pem
+from tests.contract.acl_world import MASTER
+from tests.contract.revoking import Agent
 from tests.features.holders import signals_test
 from tests.features.holders.reports_test import add_file_partner
+from tests.features.revocation.api_test import restore, save
 from tests.testkit.builders.company import Company
 
 fleet, run = signals_test.fleet, signals_test.run
@@ -62,3 +65,22 @@ async def test_confirmations_hide_no_fault_of_the_new_chain(fleet, run, tmp_path
     await agent.follow()
 
     assert [each["IsWarning"] for each in await chains(run)] == [True]
+
+
+@pytest.mark.parametrize("loss", ["restart", "restore"])
+async def test_the_chains_fail_while_the_servers_may_have_forgotten_a_holder(fleet, run, loss):
+    web = await fleet.agent("web-1")
+    backup = await save(fleet)
+    forgotten = Agent(fleet.world, "db", MASTER, is_transient=True)  # a Python program that then loses contact
+    await forgotten.follow()
+    if loss == "restore":
+        await restore(fleet, backup)
+    fleet.restart_servers()
+    await run(FORCE)
+    await fleet.pass_time(signals_test.SETTLED)
+    assert not forgotten.accepts(web.leaf)
+
+    (found,) = await chains(run)
+
+    assert (found["Result"].endswith("reject new leaves"), found["IsWarning"]) == (True, False)
+    assert "the servers may not know all holders" in found["Remedy"]
