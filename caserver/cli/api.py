@@ -54,6 +54,14 @@ def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
     return (*options(*flags), ("API options (each variable also works with CONSUL_ in place of CASERVER_)", API_FLAGS))
 
 
+class CallFailed(CommandFailed):
+    """A request has failed. A further request with ``api`` goes to the server that has answered last."""
+
+    def __init__(self, message: str, api: API) -> None:
+        super().__init__(message)
+        self.api = api
+
+
 class API:
     """The API of the agent that flags and environment name."""
 
@@ -109,7 +117,7 @@ class API:
         try:
             return self.client.call(method, path, query=merged, body=body, into=into)
         except ClientError as exc:
-            raise CommandFailed(described(exc, failure)) from exc
+            raise CallFailed(described(exc, failure), self) from exc
 
     def get(self, failure: str, path: str, **query: str) -> Any:
         """Return the JSON answer to a GET request."""

@@ -8,14 +8,13 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import redirect_stderr, suppress
-from io import StringIO
+from contextlib import suppress
 
 from caserver.cli import overview
-from caserver.cli.api import API, described
+from caserver.cli.api import CallFailed, described
 from caserver.cli.causes import for_people
 from caserver.cli.first_root import NO_TOKENS, may_lack_root, why_no_root
-from caserver.cli.flags import Command, CommandFailed, Parsed, UsageError
+from caserver.cli.flags import Command, CommandFailed, UsageError
 from caserver.cli.output import complain, listed_faults, say
 from caserver.cli.spiffe_ids import with_names
 from caserver.cli.streams import OutputFailed, flush
@@ -87,7 +86,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     except UsageError as exc:
         complain(f"{for_people(str(exc))}\n{usage}")
     except CommandFailed as exc:
-        complain(_explained(exc, parsed, environ))
+        complain(_explained(exc))
     except ClientError as exc:
         complain(described(exc))
     except InvalidConfig as exc:
@@ -95,10 +94,10 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     return EXIT_FAILED
 
 
-def _explained(failure: CommandFailed, parsed: Parsed, environ: Mapping[str, str]) -> str:
+def _explained(failure: CommandFailed) -> str:
     """Return the message of a failure. It must not blame a token that the server cannot know yet."""
-    if may_lack_root(failure):
-        with suppress(ClientError), redirect_stderr(StringIO()):  # the command has printed the warnings of its flags
-            if why := why_no_root(API(parsed, environ, with_token=False)):
+    if isinstance(failure, CallFailed) and may_lack_root(failure):
+        with suppress(ClientError):  # an answer that is not JSON
+            if why := why_no_root(failure.api):
                 return "\n".join(each[:1].upper() + each[1:] for each in (NO_TOKENS, *why.splitlines()))
     return for_people(str(failure))

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from http import HTTPStatus
 
 from caserver.cli.api import API
 from caserver.cli.ca.notices import health_document
 from caserver.cli.flags import CommandFailed
 from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
+from caserver.client.refusals import is_unknown_token
 
 NO_TOKENS = "this server has no first root yet, so it accepts no token"
+_ANONYMOUS = "Permission denied: anonymous token"
 _CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # codes; the most telling one first
 
 
 def may_lack_root(failure: BaseException) -> bool:
-    """Return whether a failure is a refusal that the running command may explain in other words."""
+    """Return whether a failure is the refusal of a token, which the running command may explain in other words."""
     cause = failure.__cause__
-    return not is_released() and isinstance(cause, UnexpectedResponse) and cause.status == HTTPStatus.FORBIDDEN
+    lacks_token = isinstance(cause, UnexpectedResponse) and cause.text.startswith(_ANONYMOUS)
+    return not is_released() and (lacks_token or is_unknown_token(cause))
 
 
 def why_no_root(api: API) -> str:
