@@ -144,6 +144,14 @@ def test_an_untrusted_certificate_explains_more_than_a_refused_connection(lost, 
     assert remedy.startswith("Name the CA")
 
 
+async def test_a_lost_connection_explains_more_than_a_refused_one(lost, capsys):
+    async with guarded() as world, dying(world) as second:
+        assert await asyncio.to_thread(main, ["roots"], shell(lost, second)) == 1
+
+    _warning, cause, *_ = capsys.readouterr().err.splitlines()
+    assert second in cause
+
+
 @pytest.mark.parametrize("command", ["reload", "info", "members -http-addr={}"])
 def test_a_command_for_one_server_stays_there(lost, command):
     with scripted_server() as second:

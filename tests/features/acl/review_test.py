@@ -1,6 +1,7 @@
 """``operator review`` and ``acl token replace -delete-others``, with a real leader."""
 
 import asyncio
+import json
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -76,3 +77,12 @@ async def test_the_review_warns_only_once_of_an_ignored_token(world, tmp_path, c
     assert await asyncio.to_thread(main, words, {}) == 0
 
     assert capsys.readouterr().err.count("-token is ignored") == 1
+
+
+@pytest.mark.parametrize(("review", "doctor"), [("review", "doctor"), ("operator review", "connect ca doctor")])
+async def test_the_review_has_the_problems_of_doctor_in_the_same_spelling(world, run, review, doctor):
+    await run("rotate -force-without-cross-signing")
+
+    checks = json.loads(await run(f"{doctor} -format=json", None))["Checks"]
+
+    assert json.loads(await run(f"{review} -format=json"))["Problems"] == [each for each in checks if each["Remedy"]]

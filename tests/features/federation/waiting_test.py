@@ -73,3 +73,19 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
     assert read(await us.ask({}))["UnablePartners"] == []
     await us.revoke({"delivered": "eu.example"})
     assert "1 unable to report (partner eu.example).\n" in await run("revoke -continue -delivered=eu.example")
+
+
+async def test_a_released_spelling_prints_no_further_line_for_the_file_of_a_partner(us):
+    await add_file_partner(us)
+    await us.agent("web-1")
+
+    await us.revoke({"service": "web"})
+
+    assert [each for each in us.told if "it has our bundle as a file" in each] == []
+
+
+async def test_a_partner_that_does_not_trust_us_is_not_named(net, us):
+    read(await us.add(await net.cluster("eu", config={"trust_domain": "eu.example"})))
+    await net.clock.advance(ROUND_TRIP)
+
+    assert (await us.survey())["UnablePartners"] == []

@@ -10,6 +10,7 @@ from tests.contract.acl_world import MASTER
 from tests.contract.revoking import Agent
 from tests.features.holders import signals_test
 from tests.features.holders.reports_test import add_file_partner
+from tests.features.holders.shared_names_test import hidden_agent
 from tests.features.revocation.api_test import restore, save
 from tests.testkit.builders.company import Company
 
@@ -84,3 +85,22 @@ async def test_the_chains_fail_while_the_servers_may_have_forgotten_a_holder(fle
 
     assert (found["Result"].endswith("reject new leaves"), found["IsWarning"]) == (True, False)
     assert "the servers may not know all holders" in found["Remedy"]
+
+
+async def test_the_chains_fail_while_the_program_of_a_replaced_agent_may_run(fleet, run):
+    await hidden_agent(fleet)
+    await run(FORCE)
+    await fleet.pass_time(signals_test.SETTLED)
+
+    (found,) = await chains(run)
+
+    assert (found["IsWarning"], "withdraw" in found["Remedy"]) == (False, False)
+
+
+async def test_without_any_holder_the_chains_fail_and_a_released_spelling_keeps_its_remedy(run):
+    await run(FORCE)
+
+    (short,), (released,) = await chains(run), await chains(run, "connect ca doctor")
+
+    assert "0 confirmed" in short["Remedy"]
+    assert released["Remedy"] == "let them fetch /v1/connect/ca/roots again, or restart them"

@@ -234,6 +234,14 @@ def test_an_intermediate_with_the_subject_of_its_root_counts_towards_the_path_le
         assert "fetch /v1/connect/ca/roots again" in check.remedy
 
 
+def test_services_that_know_the_active_root_still_need_its_intermediate() -> None:
+    bundle = TrustBundle(TRUST_DOMAIN, (member(OLD), member(TOP, active=True, issuer=MIDDLE)))
+
+    found = check_bundle(bundle, NOW, all_know_active=True)
+
+    assert (found.result, found.is_warning) == (f"services that know only root {TOP_ID} reject new leaves", False)
+
+
 def test_a_chain_that_ends_at_a_removed_root_fails() -> None:
     bundle = TrustBundle(TRUST_DOMAIN, (member(NEW, CROSSED, active=True),))
     for check in (check_bundle(bundle, NOW), check_certificate(LEAF + CROSSED, bundle, NOW)[2]):
