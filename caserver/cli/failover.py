@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from caserver.cli.causes import for_people
 from caserver.cli.output import complain
+from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic
 from caserver.client.client import (
     Answer,
@@ -141,9 +142,11 @@ def _is_of_one_server(error: ClientError) -> bool:
     return is_unavailable or error.text.startswith(NO_LEADER)
 
 
-def _progress(error: ClientError) -> tuple[bool, bool, bool]:
+def _progress(error: ClientError) -> tuple[bool, ...]:
     """Return whether an attempt got an answer, a connection, or a handshake. The one that got furthest explains most."""
     is_answered, is_connected = not isinstance(error, ConnectionFailed), not isinstance(error, NotConnected)
+    if is_released():
+        return (is_answered,)
     return is_answered, is_connected, isinstance(error.__cause__, ssl.SSLError)
 
 

@@ -152,6 +152,14 @@ async def test_a_lost_connection_explains_more_than_a_refused_one(lost, capsys):
     assert second in cause
 
 
+async def test_a_released_spelling_ends_with_the_first_failure_to_connect(lost, capsys):
+    async with guarded() as world, dying(world) as second:
+        assert await asyncio.to_thread(main, ["connect", "ca", "roots"], shell(lost, second)) == 1
+
+    _warning, cause, *_ = capsys.readouterr().err.splitlines()
+    assert lost in cause
+
+
 @pytest.mark.parametrize("command", ["reload", "info", "members -http-addr={}"])
 def test_a_command_for_one_server_stays_there(lost, command):
     with scripted_server() as second:
