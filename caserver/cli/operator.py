@@ -10,7 +10,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from caserver.cli.api import API, api_flags, described
+from caserver.cli.api import API, CallFailed, api_flags, described
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
 from caserver.cli.lists import Listing, by_name, show_list
@@ -144,7 +144,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     try:
         servers = api.client.add_peer(name, address, timeout=timeout, progress=progress, **api.query).json()["Servers"]
     except ClientError as exc:
-        raise _failed("Error adding peer", exc) from exc
+        raise _failed(api, "Error adding peer", exc) from exc
     text = (
         f'Added peer "{name}". The servers are {", ".join(servers)}.\n'
         "Make the `peer` blocks of every server name these, and no others. That needs no restart."
@@ -153,14 +153,14 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     warn_of_even_servers(len(servers))
 
 
-def _failed(failure: str, exc: ClientError) -> CommandFailed:
+def _failed(api: API, failure: str, exc: ClientError) -> CommandFailed:
     """Return the error of a change of the list. Former releases have no route to add, and refuse to remove."""
     if isinstance(exc, UnexpectedResponse) and (
         exc.status == HTTPStatus.METHOD_NOT_ALLOWED or exc.text.startswith("a running cluster cannot remove")
     ):
         steps = "Upgrade every server, then run `caserver operator upgrade finish`"
         return CommandFailed(f"{failure}: the release of this server is older than 0.2.0\n{steps}")
-    return CommandFailed(described(exc, failure))
+    return CallFailed(described(exc, failure), api)
 
 
 def _remove_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -173,7 +173,7 @@ def _remove_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     try:
         api.client.remove_peer(**api.query, **given)
     except ClientError as exc:
-        raise _failed("Error removing peer", exc) from exc
+        raise _failed(api, "Error removing peer", exc) from exc
     ((name, value),) = given.items()
     show_data(parsed, {"Removed": value}, lambda _: f'Removed peer with {name} "{value}"')
 

@@ -50,6 +50,8 @@ def run(capsys):
         "revoke -all",
         "tokens read -self",
         "review",
+        "cluster add -id=n4 -address=127.0.0.1:1",
+        "cluster remove -id=n3",
     ],
 )
 @pytest.mark.parametrize("token", [MANAGEMENT, ""])
