@@ -33,6 +33,12 @@ _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts 
 _P224 = 224  # as PrivateKeyBits
 _REPORTS = "the reports of workload agents"
 _REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
+_ALL_CONFIRMED = (
+    "all known holders have confirmed the new root, but deleted hosts and programs without a leaf do not report"
+)
+_END_OLD_ROOTS = (
+    "Check the remaining programs with doctor -tls, then remove each of these roots: caserver connect ca withdraw ID"
+)
 ALGORITHMS = "/v1/connect/ca/algorithms"
 TOO_OLD, NO_ACL_READ = "a server runs release 0.3.0 or older", "the token lacks acl:read"
 
@@ -90,7 +96,7 @@ class Checkup:
         cluster = self._check_cluster()
         return [
             self.clock,
-            self._with_confirmations(self._check_chains()),
+            *self._with_confirmations(self._check_chains()),
             *cluster,
             *self._check_algorithms(with_key_exchange=with_key_exchange),
         ]
@@ -115,25 +121,23 @@ class Checkup:
 
         return check_bundle(self.bundle(), self.now)
 
-    def _with_confirmations(self, chains: Check) -> Check:
-        """Pass a chain that fails only with former roots, if every holder has confirmed the active root."""
+    def _with_confirmations(self, chains: Check) -> list[Check]:
+        """Add the evidence of the holders to a chain that fails only with former roots.
+
+        Confirmations make it a warning, but never a success: the servers do not know every program that verifies leaves.
+        """
         holders = self.holders
-        if not chains.remedy or chains.is_warning or not holders or is_anyone_behind(holders):
-            return chains
+        if is_released() or not chains.remedy or chains.is_warning or not holders or is_anyone_behind(holders):
+            return [chains]
         from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
 
-        found = check_bundle(self.bundle(), self.now, all_know_active=True)
-        doubt = ", but the servers may not know all holders" if holders.get("MayBeIncomplete", True) else ""
-        if holders["Confirmed"] and not (holders["Written"] or holders["Unable"] or doubt):
-            evidence = "" if found.remedy else "; all holders have confirmed the active root"
-            return found._replace(result=found.result + evidence)
-        if is_released() or (found.remedy and not found.is_warning):
-            return chains
-        counts = holder_counts(holders) + doubt
-        return chains._replace(
-            remedy=f"check with doctor -tls that all programs have the new root; of the holders, {counts}. "
-            "Then remove the old root: caserver connect ca withdraw ID"
-        )
+        of_active = check_bundle(self.bundle(), self.now, all_know_active=True)
+        if of_active.result == chains.result:  # the former roots are not the cause
+            return [chains]
+        is_confirmed = bool(holders["Confirmed"]) and not (holders["Written"] or holders["Unable"])
+        evidence = _ALL_CONFIRMED if is_confirmed else f"no holder is known to be behind: {holder_counts(holders)}"
+        of_former = Check("chains", chains.result, f"{evidence}. {_END_OLD_ROOTS}", is_warning=is_confirmed)
+        return [of_former, of_active] if of_active.remedy else [of_former]
 
     def _check_cluster(self) -> list[Check]:
         api = self._api

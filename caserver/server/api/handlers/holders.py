@@ -83,9 +83,6 @@ class Holders(Document, frozen=True):
         Meta(description=f"The first {NAMED} with a silent agent that is behind, and a later one at another place."),
     ]
     unknown: Doubt
-    may_be_incomplete: Annotated[
-        bool, Meta(description="After a restore or a restart of all servers, some holders count only when they report.")
-    ]
     reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
     due_seconds: DueSeconds
     revocation: Annotated[RevocationWaits | None, Meta(description="Null if a revocation would keep the active root.")]
@@ -125,7 +122,6 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
         unattended=tuple(unattended[:NAMED]),
         unknown=found.census.doubt(),
-        may_be_incomplete=found.census.has_gaps or bool(found.census.restored),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
         due_seconds=evidence.due_seconds(timing.now),
         revocation=RevocationWaits.of(waits) if waits else None,
