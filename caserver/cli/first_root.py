@@ -32,7 +32,7 @@ def why_no_root(api: API) -> str:
         if cause := next((reasons[each] for each in _CAUSES if each in reasons), ""):
             return str(cause)
         return (
-            f"try again in a moment; if that lasts, only the leader ({api.get('', '/v1/status/leader')}) knows the "
-            "reason: read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
+            f"try again in a moment; if that lasts, only the leader knows the reason. Its address for Raft is "
+            f"{api.get('', '/v1/status/leader')}. Read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
         )
     return ""

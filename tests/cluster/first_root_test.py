@@ -50,7 +50,7 @@ def run(capsys):
         "revoke -all",
         "tokens read -self",
         "review",
-        "cluster add -id=n4 -address=127.0.0.1:1",
+        "cluster add n4 -address=127.0.0.1:1",
         "cluster remove -id=n3",
     ],
 )
@@ -66,7 +66,7 @@ def test_commands_name_the_missing_root_and_do_not_blame_the_token(cluster, run,
 def test_a_follower_points_to_the_leader(cluster, run, words):
     text = run(cluster.followers()[0], words)
 
-    assert (NO_ROOT in text, f"the leader ({cluster.leader().server_address})" in text) == (True, True), text
+    assert (NO_ROOT in text, f"for Raft is {cluster.leader().server_address}" in text) == (True, True), text
 
 
 def test_the_remedy_needs_no_token_and_afterwards_a_wrong_token_is_named(tmp_path, run):
