@@ -6,7 +6,7 @@ from collections.abc import Callable
 from http import HTTPStatus
 
 from caserver.cli.api import API
-from caserver.cli.ca.holders import Report, Wait, counts, listed, persistently
+from caserver.cli.ca.holders import NEW_LEAVES, Report, Wait, counts, listed, persistently
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed
 from caserver.cli.output import escaped, warning
@@ -16,6 +16,9 @@ from caserver.client import UnexpectedResponse
 from caserver.client.holder_health import check_unattended
 
 _GOES_ON = "The rotation goes on; see: caserver connect ca status"
+_UNLOADED = (
+    "A program without a confirmed reload may still use its old files. Check it with: caserver doctor -tls=HOST:PORT"
+)
 _FOLLOW = "Apply the remedies; no further rotation is needed. To follow the holders, run:\n  caserver connect ca status -watch"
 
 
@@ -37,7 +40,7 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
     report = persistently(read, pause, _GOES_ON)
     wait = Wait(report, pause, tell, set())
     while not wait.has_stalled and (report["Moving"] or not is_done(report)):
-        wait.pause(report, report["Holders"], "new leaves")
+        wait.pause(report, report["Holders"], NEW_LEAVES)
         wait.note(report := persistently(read, pause, _GOES_ON), is_patient=True)
     shown = escaped(report)
     behind = listed(
@@ -51,8 +54,9 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
     after = [] if is_done(report) else [_FOLLOW]
     summary = [head, *counts(shown)]
     if not is_released():
-        head = "Finished: no holder needs the old root." if is_done(report) else head
-        summary = ["\n".join([paint(head, Colour.GOOD if is_done(report) else Colour.BAD), *counts(shown)])]
+        head = "Finished: all holders have the new root." if is_done(report) else head
+        unloaded = [_UNLOADED] if report["Written"] else []
+        summary = ["\n".join([paint(head, Colour.GOOD if is_done(report) else Colour.BAD), *counts(shown), *unloaded])]
     tell("\n" + "\n\n".join([*summary, *behind, *unknown, *warnings, *after]))
     return report
 

@@ -18,6 +18,7 @@ from caserver.client.holder_health import partners_among_unable
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
 
+NEW_LEAVES = "new leaves"  # what holders wait for after a rotation
 SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
 OUTAGE_MAX = 90  # attempts, a second apart
@@ -152,6 +153,8 @@ def _progress(report: Report, goal: str) -> str:
 def _short_progress(report: Report, holders: Sequence[Report], goal: str) -> tuple[str, str]:
     """Return a line that changes only with progress, and the countdown that a terminal shows after it."""
     behind, planned = report["HoldersBehind"], max(report.get("PodSeconds", 0), report.get("DueSeconds", 0))
+    if goal == NEW_LEAVES and any(each.get("Reason") in _PARTNER_REASONS for each in holders):
+        goal = "the new root"  # a partner gets no leaves
     line = f"Waiting for {awaited(behind, holders) or 'the holders'} to get {goal}"
     is_timed = report.get("Step") == "rotate" and report["ReissueSeconds"] and not behind  # only in a revocation
     if is_timed and (unable := report.get("UnablePartners")):

@@ -11,7 +11,7 @@ from math import ceil, inf
 
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.holders import SETTLE, Report, Wait, counts, listed, persistently, with_short_ids
+from caserver.cli.ca.holders import NEW_LEAVES, SETTLE, Report, Wait, counts, listed, persistently, with_short_ids
 from caserver.cli.ca.notices import unreachable_partners
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
@@ -39,7 +39,7 @@ _NAMES = ("host", "service", "accessor-id")
 _LISTS = {"host": ("host", "ID"), "accessor-id": ("token", "AccessorID")}  # flag -> kind, and the member with its ID
 _UNFINISHED = "The revocation may be unfinished; repeat the command"
 _CONTINUE = "caserver connect ca revoke -continue"
-_GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
+_GOALS = {"rotate": NEW_LEAVES, "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
 _UNSEEN = ("Unable", "HoldersBehind", "Unknown")  # holders that the count of unchecked ones does not cover
 _UNCONFIRMED = ("Unchecked", "Written", *_UNSEEN)
 _CUT_OFF = (

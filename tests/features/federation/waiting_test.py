@@ -89,3 +89,15 @@ async def test_a_partner_that_does_not_trust_us_is_not_named(net, us):
     await net.clock.advance(ROUND_TRIP)
 
     assert (await us.survey())["UnablePartners"] == []
+
+
+async def test_a_rotation_does_not_say_that_a_partner_gets_leaves(net, us, capsys):
+    await add_caserver(net, us)
+    net.cut.add("us.test")
+    await us.do("rotate")
+
+    with short_names(), progress.shown_on(sys.stdout):
+        await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause))
+
+    assert "Waiting for the partner eu.example to get the new root" in capsys.readouterr().out
+    assert "check that its servers run" in us.told[-1]

@@ -5,9 +5,11 @@ import json
 import pytest
 from cryptography import x509
 
+from caserver.cli.ca.follow import follow
 from caserver.common.text import pem
 from tests.contract.acl_world import MASTER
 from tests.contract.revoking import Agent
+from tests.features.federation.waiting_test import short_names
 from tests.features.holders import signals_test
 from tests.features.holders.reports_test import add_file_partner
 from tests.features.holders.shared_names_test import hidden_agent
@@ -31,8 +33,31 @@ async def test_the_chains_fail_only_until_the_last_holder_has_confirmed_the_new_
 
     await db.follow()
 
-    assert [await chains(run, each) for each in ("status", "doctor", "connect ca doctor")] == [[], [], []]
-    assert "accept new leaves; all holders have confirmed the active root\n" in await run("doctor")
+    (status,), (doctor,), (released,) = [await chains(run, each) for each in ("status", "doctor", "connect ca doctor")]
+    assert [each["IsWarning"] for each in (status, doctor, released)] == [True, True, False]
+    assert doctor["Remedy"].startswith("all known holders have confirmed the new root")
+
+
+async def test_the_chains_never_pass_because_the_program_of_a_deleted_host_may_still_run(fleet, run):
+    web, db = await fleet.agent("web-1"), await fleet.agent("db-1", "db")
+    await run(FORCE)
+    await web.follow()
+    await run("hosts delete db-1")
+    assert not db.accepts(web.leaf)
+
+    (found,) = await chains(run)
+
+    assert "reject new leaves" in found["Result"]
+    assert "deleted hosts" in found["Remedy"]
+
+
+async def test_a_finished_rotation_says_that_a_program_may_not_have_loaded_its_files(fleet):
+    await fleet.agent("db-1", "db", confirms=False)
+
+    with short_names():
+        await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
+
+    assert "may still use its old files" in fleet.told[-1]
 
 
 @pytest.mark.parametrize("other", ["only writes", "cannot report", "partner", "unknown"])
@@ -65,11 +90,12 @@ async def test_confirmations_hide_no_fault_of_the_new_chain(fleet, run, tmp_path
 
     await agent.follow()
 
-    assert [each["IsWarning"] for each in await chains(run)] == [True]
+    of_former, of_active = await chains(run)
+    assert (of_former["IsWarning"], of_active["IsWarning"], "holders" in of_active["Remedy"]) == (True, True, False)
 
 
 @pytest.mark.parametrize("loss", ["restart", "restore"])
-async def test_the_chains_fail_while_the_servers_may_have_forgotten_a_holder(fleet, run, loss):
+async def test_the_chains_do_not_pass_while_the_servers_may_have_forgotten_a_holder(fleet, run, loss):
     web = await fleet.agent("web-1")
     backup = await save(fleet)
     forgotten = Agent(fleet.world, "db", MASTER, is_transient=True)  # a Python program that then loses contact
@@ -83,8 +109,8 @@ async def test_the_chains_fail_while_the_servers_may_have_forgotten_a_holder(fle
 
     (found,) = await chains(run)
 
-    assert (found["Result"].endswith("reject new leaves"), found["IsWarning"]) == (True, False)
-    assert "the servers may not know all holders" in found["Remedy"]
+    assert found["Result"].endswith("reject new leaves")
+    assert "doctor -tls" in found["Remedy"]
 
 
 async def test_the_chains_fail_while_the_program_of_a_replaced_agent_may_run(fleet, run):

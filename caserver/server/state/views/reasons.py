@@ -77,7 +77,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),
     Reason.PARTNER: (
         "it has not confirmed our new bundle",
-        "repair the way from the partner to these servers; see: caserver connect ca partner list",
+        "check that its servers run, and that they can reach these servers; see: caserver connect ca partner list",
     ),
     Reason.PARTNER_FILE: (
         "it has our bundle as a file",

@@ -377,7 +377,7 @@ Root rotated: aa:aa:aa:aa -> bb:bb:bb:bb
 Running services get new leaves within 30 s.
 The old root stays trusted until 2027-01-10.
 
-Finished: no holder needs the old root.
+Finished: all holders have the new root.
 Holders of leaves: 2 confirmed.
 
 Warning: tell your partner
