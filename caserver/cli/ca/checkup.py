@@ -132,7 +132,7 @@ class Checkup:
         from caserver.pki.diagnosis import check_bundle  # noqa: PLC0415
 
         of_active = check_bundle(self.bundle(), self.now, all_know_active=True)
-        if of_active.result == chains.result:  # the former roots are not the cause
+        if of_active.remedy and not of_active.is_warning:  # no withdrawal helps, and chains may name the active root
             return [chains]
         is_confirmed = bool(holders["Confirmed"]) and not (holders["Written"] or holders["Unable"])
         evidence = _ALL_CONFIRMED if is_confirmed else f"no holder is known to be behind: {holder_counts(holders)}"

@@ -94,6 +94,19 @@ async def test_confirmations_hide_no_fault_of_the_new_chain(fleet, run, tmp_path
     assert (of_former["IsWarning"], of_active["IsWarning"], "holders" in of_active["Remedy"]) == (True, True, False)
 
 
+async def test_the_chains_never_advise_to_withdraw_the_active_root(fleet, run, tmp_path):
+    agent, top = await fleet.agent("web-1"), Company.root(fleet.world.clock.now())
+    csr = pem.only(await run("roots csr"), pem.REQUEST_LABELS, "CSR").pem
+    (tmp_path / "chain").write_text(top.sign(csr, days=4) + top.pem)
+    await run(f"roots install-chain -force-without-cross-signing {tmp_path}/chain")
+    await agent.follow()
+    await fleet.world.clock.advance(4 * signals_test.DAY + 1)  # the intermediate expires before the old root is removed
+
+    found = await chains(run)
+
+    assert [(each["IsWarning"], "withdraw" in each["Remedy"]) for each in found] == [(False, False)], found
+
+
 @pytest.mark.parametrize("loss", ["restart", "restore"])
 async def test_the_chains_do_not_pass_while_the_servers_may_have_forgotten_a_holder(fleet, run, loss):
     web = await fleet.agent("web-1")
