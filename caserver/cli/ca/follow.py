@@ -54,7 +54,9 @@ def follow(read: Callable[[], Report], tell: Callable[[str], None], pause: Calla
     after = [] if is_done(report) else [_FOLLOW]
     summary = [head, *counts(shown)]
     if not is_released():
-        head = "Finished: all holders have the new root." if is_done(report) else head
+        if is_done(report):
+            is_unsure = report["Unable"] or report["Unattended"]
+            head = f"Finished: {'no holder is known to be behind' if is_unsure else 'all holders have the new root'}."
         unloaded = [_UNLOADED] if report["Written"] else []
         summary = ["\n".join([paint(head, Colour.GOOD if is_done(report) else Colour.BAD), *counts(shown), *unloaded])]
     tell("\n" + "\n\n".join([*summary, *behind, *unknown, *warnings, *after]))

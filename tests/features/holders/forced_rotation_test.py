@@ -60,6 +60,18 @@ async def test_a_finished_rotation_says_that_a_program_may_not_have_loaded_its_f
     assert "may still use its old files" in fleet.told[-1]
 
 
+@pytest.mark.parametrize("other", ["cannot report", "replaced"])
+async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(fleet, run, other):
+    await (hidden_agent(fleet) if other == "replaced" else fleet.token("db"))
+    await run(FORCE)
+    await fleet.pass_time(signals_test.SETTLED)
+
+    with short_names():
+        await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
+
+    assert "Finished: no holder is known to be behind." in fleet.told[-1]
+
+
 @pytest.mark.parametrize("other", ["only writes", "cannot report", "partner", "unknown"])
 async def test_the_chains_fail_while_a_holder_has_not_confirmed_the_new_root(fleet, run, other):
     await fleet.agent("web-1")
