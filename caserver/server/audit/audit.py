@@ -25,6 +25,7 @@ from caserver.server.audit.recent import RecentEvents
 from caserver.server.audit.summaries import Summary, summary, summary_of_peer
 from caserver.server.audit.trail import Trail
 from caserver.server.keys.sealed_values import SecretComparer
+from caserver.server.operations.acl import OfferACLMode
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignForClients
 from caserver.server.operations.cluster import LeadershipMoved
 from caserver.server.operations.jwts import JWTSigned, SignJWT
@@ -76,6 +77,8 @@ class Audit:
             if trail is None and request.operation.signs:
                 return await execute(caller, request)
             who = self._who(caller)  # now, because a restore can remove the token
+            if isinstance(request, OfferACLMode):  # the only change that a server requests for itself
+                who = {"through": who["through"]}
             clients = (
                 [self._who(client) for client in request.clients(caller)]
                 if isinstance(request, SignForClients)

@@ -118,3 +118,12 @@ async def test_the_first_mode_that_a_server_offers_is_stored_with_its_token() ->
         assert first.mode == ACLMode(enabled=True, default_allow=False)
         assert second == first
         assert [(await get(world, TOKENS, each)).status for each in (MASTER, UNKNOWN, "")] == [200, 403, 403]
+
+
+async def test_the_audit_does_not_take_the_offer_of_a_server_for_an_anonymous_change():
+    async with running(acl=SILENT) as world:
+        await world.node.leader.execute(Caller(source="n2"), OfferACLMode(False, Secret(MASTER)))
+
+        entries = json.loads((await get(world, "/v1/operator/audit")).text)["Entries"]
+
+    assert [(each["Token"], each["Source"]) for each in entries if each["Summary"] == "initialized ACLs"] == [("", "")]
