@@ -27,6 +27,8 @@ from tests.testkit.seeds import seeded
 
 CHAINS = int(os.environ.get("TEST_CHAINS", "400"))
 DOMAINS = ("service.consul",)
+# JDK 17.0.15 crashes when it compares an IPv4 constraint with ::/0. JDK 17.0.21 does not, and the warnings follow that one.
+JDK_BUG = "java.lang.ArrayIndexOutOfBoundsException"
 
 pytestmark = [pytest.mark.slow, pytest.mark.program, pytest.mark.timeout(300 + CHAINS)]
 
@@ -49,8 +51,10 @@ def accepted() -> list[Question]:
 def test_there_is_a_warning_exactly_if_java_rejects_the_chain(accepted):
     errors = java_errors(accepted)
     warnings = [java_refusal("".join(each.chain), each.roots, NOW) for each in accepted]
+    verdicts = [each for each in zip(errors, warnings, accepted, strict=True) if not each[0].startswith(JDK_BUG)]
 
-    assert [each for each in zip(errors, warnings, accepted, strict=True) if bool(each[0]) != bool(each[1])] == []
+    assert [each for each in verdicts if bool(each[0]) != bool(each[1])] == []
+    assert len(verdicts) > len(errors) * 0.98
     assert len(errors) / 2 < errors.count("") < len(errors) * 0.95
 
 
