@@ -79,10 +79,16 @@ async def test_the_review_warns_only_once_of_an_ignored_token(world, tmp_path, c
     assert capsys.readouterr().err.count("-token is ignored") == 1
 
 
+def _timeless(checks):
+    """The clock of the server stands still, so its distance from this machine's clock grows between two commands."""
+    return [each | {"Result": ""} if each["Name"] == "clock" else each for each in checks]
+
+
 @pytest.mark.parametrize(("review", "doctor"), [("review", "doctor"), ("operator review", "connect ca doctor")])
 async def test_the_review_has_the_problems_of_doctor_in_the_same_spelling(world, run, review, doctor):
     await run("rotate -force-without-cross-signing")
 
     checks = json.loads(await run(f"{doctor} -format=json", None))["Checks"]
+    problems = json.loads(await run(f"{review} -format=json"))["Problems"]
 
-    assert json.loads(await run(f"{review} -format=json"))["Problems"] == [each for each in checks if each["Remedy"]]
+    assert _timeless(problems) == _timeless(each for each in checks if each["Remedy"])
