@@ -21,6 +21,7 @@ from cryptography.x509.oid import ExtensionOID
 from caserver.common.text.quoting import printable
 from caserver.pki.certificates import cross_sign, extension, key_id, load_certificate, with_name
 from caserver.pki.chain import leads_to, named, same_authority, time_fault, unknown_critical_extensions
+from caserver.pki.java_crash import path_crash
 from caserver.pki.java_names import (
     HOST,
     Limits,
@@ -71,7 +72,9 @@ def java_fault(
     If the path is empty, only ``leaf`` tells which root has signed.
     """
     anchors = [root for root in roots if leaf is not None and not path and leads_to(leaf, root)]
-    return next(iter((*_own_faults(path, roots, [*names]), *_key_faults(anchors), *_common_faults(path))), None)
+    names = [*names]
+    faults = (*_own_faults(path, roots, names), *_key_faults(anchors), *_common_faults(path))
+    return next(iter(faults or path_crash(path, names)), None)
 
 
 def planned_warnings(
@@ -91,7 +94,7 @@ def planned_warnings(
     path = [load_certificate(each or _planned_copy(root, signer, above)) for each in (*chain, *links)]
     roots = [*map(load_certificate, (*listed, root))]
     faults = (*_own_faults(path, roots, names), *_key_faults(roots[-1:]), *_common_faults(path, first=len(chain)))
-    return [*map(java_warning, dict.fromkeys(faults))]
+    return [*map(java_warning, dict.fromkeys(faults or path_crash(path, names)))]
 
 
 def _planned_copy(root: str, signer: str, above: Sequence[str]) -> str:

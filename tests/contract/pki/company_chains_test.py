@@ -27,8 +27,7 @@ from tests.testkit.seeds import seeded
 
 CHAINS = int(os.environ.get("TEST_CHAINS", "400"))
 DOMAINS = ("service.consul",)
-# JDK 17.0.15 crashes when it compares an IPv4 constraint with ::/0. JDK 17.0.21 does not, and the warnings follow that one.
-JDK_BUG = "java.lang.ArrayIndexOutOfBoundsException"
+CRASH = "can crash"  # in the warning of a bug that only some builds of the JDK have
 
 pytestmark = [pytest.mark.slow, pytest.mark.program, pytest.mark.timeout(300 + CHAINS)]
 
@@ -47,14 +46,18 @@ def accepted() -> list[Question]:
     return found
 
 
+def disagree(error, warning):
+    """Each error needs a warning. Only the warning of the crash may lack an error."""
+    return not warning if error else bool(warning) and CRASH not in warning
+
+
 @needs_java
 def test_there_is_a_warning_exactly_if_java_rejects_the_chain(accepted):
     errors = java_errors(accepted)
     warnings = [java_refusal("".join(each.chain), each.roots, NOW) for each in accepted]
-    verdicts = [each for each in zip(errors, warnings, accepted, strict=True) if not each[0].startswith(JDK_BUG)]
 
-    assert [each for each in verdicts if bool(each[0]) != bool(each[1])] == []
-    assert len(verdicts) > len(errors) * 0.98
+    assert [each for each in zip(errors, warnings, accepted, strict=True) if disagree(each[0], each[1])] == []
+    assert sum(CRASH in (each or "") for each in warnings) < len(errors) * 0.02
     assert len(errors) / 2 < errors.count("") < len(errors) * 0.95
 
 
@@ -94,5 +97,5 @@ async def test_install_chain_and_its_dry_run_warn_exactly_if_java_rejects_the_le
                 warnings.append(done)
 
     verdicts = zip(java_errors(questions), warnings, questions, strict=True)
-    assert [each for each in verdicts if bool(each[0]) != bool(each[1])] == []
+    assert [each for each in verdicts if disagree(each[0], "".join(each[1][:1]))] == []
     assert 0 < warnings.count([]) < len(warnings)

@@ -19,7 +19,7 @@ from caserver.server.api.documents.login import seconds
 from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
-from caserver.server.authority.grants.claims import sharing_warnings
+from caserver.server.authority.grants.claims import address_warnings, sharing_warnings
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.server.state.stored.acl import new_id
@@ -48,13 +48,14 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
     document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
-    warnings = _sharing(node, answer.host, given)
+    warnings = _name_warnings(node, answer.host, given)
     return json_reply(node, call, replace(document, server_names=server_names(node), warnings=warnings))
 
 
-def _sharing(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
-    claims = host.claims if host.claims and given.shared else ()
-    return tuple(sharing_warnings(node.log.state, claims, host.id, epoch_seconds(node.clock)))
+def _name_warnings(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
+    state, claims = node.log.state, host.claims or ()
+    sharing = sharing_warnings(state, claims if given.shared else (), host.id, epoch_seconds(node.clock))
+    return *sharing, *address_warnings(state, claims)
 
 
 def _join(node: NodeView, host: Host, secret: Secret) -> str:
@@ -146,7 +147,9 @@ async def put_host(node: NodeView, call: Call) -> Reply:
     request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description, given.names)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.host.modify_index)
-    return json_reply(node, call, replace(HostAnswer.of(answer.host), warnings=_sharing(node, answer.host, given)))
+    return json_reply(
+        node, call, replace(HostAnswer.of(answer.host), warnings=_name_warnings(node, answer.host, given))
+    )
 
 
 async def delete_host(node: NodeView, call: Call) -> Reply:

@@ -12,8 +12,10 @@ from msgspec.structs import replace
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, InvalidRequest
+from caserver.pki.certificates import load_certificate
 from caserver.pki.dns_names import template_of
-from caserver.pki.granted_names import is_address, read_address, read_dns_name
+from caserver.pki.granted_names import general_name, is_address, read_address, read_dns_name
+from caserver.pki.java_crash import names_crash
 from caserver.server.operations.grants import Names
 from caserver.server.state.machine.claims import (
     FREED,
@@ -139,6 +141,13 @@ def sharing_warnings(state: CAState, claims: Sequence[Claim], host_id: str, now:
         present.add(f"{name} is shared by several services of the host: {first_few(services)}")
     former = {_earlier_use(state, grants_of(state).freed, each, now) for each in shared}
     return sorted((present | former) - {""})
+
+
+def address_warnings(state: CAState, claims: Iterable[Claim]) -> list[str]:
+    """Warn if Java can crash on a leaf with one of these addresses."""
+    if not (addresses := [general_name(each.name) for each in claims if is_address(each.name)]):
+        return []
+    return names_crash(map(load_certificate, NameRules.in_force(state).constrained), addresses)
 
 
 def _faults(rules: NameRules, claims: Iterable[Owned]) -> list[str]:

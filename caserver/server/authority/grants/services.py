@@ -14,7 +14,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest
 from caserver.pki.spiffe import check_service_name
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.authority.grants.claims import service_claims, sharing_warnings
+from caserver.server.authority.grants.claims import address_warnings, service_claims, sharing_warnings
 from caserver.server.authority.post_quantum import findings
 from caserver.server.authority.post_quantum.rules import algorithms_with
 from caserver.server.authority.post_quantum.trials import Trials, Tried
@@ -173,7 +173,8 @@ def _warnings(
         )
     elif lost := [each.name for each in former.claims if each not in grant.claims]:
         yield f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}"
-    yield from sharing_warnings(state, [each for each in grant.claims if each not in former.claims], "", now)
+    added = [each for each in grant.claims if each not in former.claims]
+    yield from (*sharing_warnings(state, added, "", now), *address_warnings(state, added))
     if hosts := _older_agents(state, service):
         yield f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}"
 

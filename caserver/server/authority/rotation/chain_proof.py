@@ -22,6 +22,7 @@ from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import beyond_reach, unexpired
 from caserver.pki.csr import make_csr
 from caserver.pki.dns_names import dns_names
+from caserver.pki.granted_names import general_name, is_address
 from caserver.pki.java_paths import java_warning, planned_warnings
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.paths import refusal
@@ -31,7 +32,9 @@ from caserver.server.authority.ca_keys import Issuer
 from caserver.server.authority.rotation.bridge import Bridge
 from caserver.server.authority.rotation.root_change import new_links
 from caserver.server.providers.ports import Provider, SigningOrder
+from caserver.server.state.machine.claims import all_claims
 from caserver.server.state.stored.model import CARoot, CAState
+from caserver.server.state.views.leaf_contents import NameRules
 from caserver.server.state.views.lifecycle import linked_roots
 from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, oldest_first
@@ -188,6 +191,8 @@ def java_warnings(state: CAState, new: Lineage, way: Bridge, domains: tuple[str,
     if not new.root:
         return []
     names = [x509.UniformResourceIdentifier(_probe_uri(state)), *map(x509.DNSName, dns_names(_PROBE, domains))]
+    addresses, rules = (each for each, _ in all_claims(state) if is_address(each.name)), NameRules.in_force(state)
+    names += [general_name(each.name) for each in addresses if not rules.fault(each)]
     links, listed = new_links(state, new.root, way, now), [root.pem for root in state.roots]
     chain = [pem for pem in new.chain if pem]  # the intermediate of a provider is blank in a plan
     return planned_warnings(chain, new.root, links=links, signer=way.signer or "", listed=listed, names=names)
