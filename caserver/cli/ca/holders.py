@@ -29,7 +29,7 @@ _LEAVES_PER_SECOND, _HOLDERS_PER_SECOND = 1000, 4000
 _FEW, _SOON = 100, 3  # holders, and seconds of the window, below which the next confirmation may be the last
 _BAR = 20  # characters
 _TOLD_MAX = 10  # holders that are named during a wait
-_PARTNER_REASONS, _PARTNERS_NAMED = ("Partner", "PartnerFile"), 3
+_PARTNERS_NAMED = 3  # in a line of progress
 _ASK_PARTNERS = (
     "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
     "have our present trust bundle. See: caserver connect ca partner list"
@@ -79,8 +79,9 @@ class Wait:
         """Show the progress, and wait until the next look; return the seconds."""
         self._show(report, holders, goal)
         for each in escaped([each for each in holders if _needs_operator(each) or _is_planned(each)]):
-            is_partner = each.get("Reason") in _PARTNER_REASONS and not is_released()
-            name = each["Holder"] if is_partner else f"{each['Service']} on {each['Holder']}"
+            name = (
+                each["Holder"] if _is_partner(each) and not is_released() else f"{each['Service']} on {each['Holder']}"
+            )
             text = f"{name}: {each['Problem']}"
             if text not in self._told and len(self._told) < _TOLD_MAX:
                 self._told.add(text)
@@ -134,6 +135,10 @@ def _needs_operator(holder: Report) -> bool:
     return bool(holder.get("IsFailing")) or holder.get("Reason") in reasons
 
 
+def _is_partner(holder: Report) -> bool:
+    return holder.get("Reason") in ("Partner", "PartnerFile")
+
+
 def _is_planned(holder: Report) -> bool:
     """Return whether to name a holder with its time. Pods are too many, and have advice of their own."""
     return bool(holder.get("DueAt")) and holder["Reason"] != "Pod"
@@ -153,7 +158,7 @@ def _progress(report: Report, goal: str) -> str:
 def _short_progress(report: Report, holders: Sequence[Report], goal: str) -> tuple[str, str]:
     """Return a line that changes only with progress, and the countdown that a terminal shows after it."""
     behind, planned = report["HoldersBehind"], max(report.get("PodSeconds", 0), report.get("DueSeconds", 0))
-    if goal == NEW_LEAVES and any(each.get("Reason") in _PARTNER_REASONS for each in holders):
+    if goal == NEW_LEAVES and any(map(_is_partner, holders)):
         goal = "the new root"  # a partner gets no leaves
     line = f"Waiting for {awaited(behind, holders) or 'the holders'} to get {goal}"
     is_timed = report.get("Step") == "rotate" and report["ReissueSeconds"] and not behind  # only in a revocation
@@ -166,7 +171,7 @@ def _short_progress(report: Report, holders: Sequence[Report], goal: str) -> tup
 
 def awaited(total: int, holders: Sequence[Report]) -> str:
     """Count the holders that are behind, and name the partners among them."""
-    names = [each["Holder"].removeprefix("partner ") for each in holders if each.get("Reason") in _PARTNER_REASONS]
+    names = [each["Holder"].removeprefix("partner ") for each in holders if _is_partner(each)]
     parts = [counted(total - len(names), "holder")] if total > len(names) else []
     return " and ".join([*parts, _partners(names)] if names else parts)
 
