@@ -18,7 +18,7 @@ class Row(NamedTuple):
     """One command."""
 
     name: str
-    released: str  # equal to the name if the command was never renamed; empty if no release had it
+    released: str  # equal to the name if the command was never renamed; empty if the command came with 0.4.0 or later
     module: str  # below ``caserver.cli``; its ``COMMANDS`` has a command with this name
     is_listing: bool = False  # the name is a noun that lists or shows, so it also takes `list` or `show`
 

@@ -79,7 +79,7 @@ async def test_a_cluster_below_level_4_refuses_the_backup(side):
         answer = await old.world.fetch("PUT", "/v1/snapshot", {"X-Consul-Token": MASTER}, backup)
 
         assert (answer.status, old.state.active_root.key_type) == (409, "ec")
-        assert "this snapshot needs cluster level 4" in answer.text
+        assert f"this snapshot needs cluster level {side.state.level}" in answer.text
 
 
 async def test_the_plan_says_when_the_algorithms_change_and_only_then(side):

@@ -13,7 +13,7 @@ from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text.fields import Secret
 from caserver.server.state.machine.revocation import is_unfinished
-from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import MANAGEMENT, NAMES
 from tests.sim.mesh.network import Uplink
@@ -153,7 +153,7 @@ class Operator:
 
     def excuse(self, result: Result) -> str:
         """Return why a revocation may need ``-force`` without a fault; empty if it must not."""
-        if result["Unknown"] and self._world.cluster.machine.state.level < HIGHEST_LEVEL:
+        if result["Unknown"] and self._world.cluster.machine.state.level < HOLDERS_LEVEL:
             return "holders are unknown below level 4"
         found = _UNKNOWN.search(result["Unknown"])
         if found is None or result["Behind"]:

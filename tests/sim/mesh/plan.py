@@ -51,7 +51,7 @@ class Plan:
 def drawn(seed: int, episodes: int = EPISODES, *, hsm: bool = False) -> Plan:
     """Return the plan of a seed. With fewer episodes, it is the beginning of the same run."""
     chance = random.Random(f"plan {seed}")
-    level = chance.choice((1, 2, 3, *[HIGHEST_LEVEL] * 5))
+    level = chance.choice((1, 2, 3, 4, *[HIGHEST_LEVEL] * 4))
     level = HIGHEST_LEVEL if hsm else level
     leaf_hours = chance.choice((72, 72, 72, 168, 720))
     rotation_days = chance.choice((0, 0, 14, 30)) if level > 1 else 0

@@ -43,7 +43,7 @@ from caserver.server.state.stored.results import Refused
 from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
-RELEASED = 3  # levels up to this one are never recorded again
+RELEASED = 4  # levels up to this one are never recorded again
 RUNS, STEPS = 100, 100
 _FAULTS_MAX, _MORE_ROUNDS = 3, 10
 _UNSET = " (may be unset)"

@@ -7,7 +7,7 @@ its highest one, and works at the level of its cluster. So servers of two releas
 from __future__ import annotations
 
 FIRST_LEVEL = 1
-HIGHEST_LEVEL = 4  # that this release knows
+HIGHEST_LEVEL = 5  # that this release knows
 
 REMOVALS_LEVEL = 2  # the state remembers removed roots and hosts
 HOST_KEYS_LEVEL = 3  # it also remembers the keys of deleted hosts

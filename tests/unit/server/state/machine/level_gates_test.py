@@ -11,13 +11,15 @@ from caserver.server.state.machine.removals import ROOTS_MAX, bar_roots
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.commands import RaiseLevel, RestoreChunk
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL, HOLDERS_LEVEL
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, LeafBatch
 from caserver.server.state.stored.results import Applied, Refused
 from tests.testkit.builders.examples import Examples, fields
 from tests.testkit.builders.histories import members_of_level, varied_steps
 from tests.testkit.builders.states import NOW, applied, held, initialized, issue, new_root
 
 PARTS = 3  # of a recording, so that each test is short
+# The codec stores these members as a line `HeldBatches`, so the recorded declarations lack them.
+HELD_BATCH = {("HeldBatch", name) for name in (*LeafBatch.__struct_fields__, "holders")}
 
 
 def at_level(level):
@@ -45,7 +47,7 @@ def members_set(value, before):
 @pytest.mark.parametrize("part", range(PARTS))
 @pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL))
 def test_no_command_sets_a_member_of_a_later_level(level, part):
-    known = members_of_level(level)
+    known = members_of_level(level) | (HELD_BATCH if level >= HOLDERS_LEVEL else set())
 
     for before, command, after in varied_steps(level, runs=slice(part, None, PARTS)):
         assert set(members_set(after, before)) - known == set(), command
