@@ -16,6 +16,9 @@ def _moved(source: str, target: str, names: str) -> dict[str, str]:
     return {f"{source}{name}": f"{target}{name}" for name in names.split()}
 
 
+_HOLDER_VIEWS = "evidence pods progress reasons receipt reissue reported risks"
+_HOLDER_TABLES = "pod_table receipt_eviction report_table tallies"
+
 # Former path -> present path, below ``caserver``. A row for a package covers its modules; the longest match counts.
 MODULES = {
     **_moved("", "server.", "acl api audit authority config internode node operations providers raft state ui"),
@@ -40,9 +43,15 @@ MODULES = {
     **_moved("state.", "server.state.settings.", "config_reader configuration provider_settings"),
     "state.grants": "server.state.views.leaf_contents",
     "state.settings": "server.state.settings.comparison",
-    **_moved("state.", "server.state.views.", "contacts decisions denial evidence held_keys holders hosts"),
+    **_moved("state.", "server.state.views.", "contacts decisions denial held_keys hosts"),
     **_moved("state.", "server.state.views.", "key_change levels lifecycle lineage links live_services partner_views"),
-    **_moved("state.", "server.state.views.", "pods progress reasons receipt reissue reported restore_report risks"),
+    "state.restore_report": "server.state.views.restore_report",
+    **_moved("state.", "server.holders.", _HOLDER_VIEWS),
+    **_moved("server.state.views.", "server.holders.", _HOLDER_VIEWS),
+    **_moved("node.", "server.holders.", _HOLDER_TABLES),
+    **_moved("server.node.", "server.holders.", _HOLDER_TABLES),
+    "state.holders": "server.holders.census",
+    "server.state.views.holders": "server.holders.census",
 }
 
 _LEVELS = "server.state.stored.level_numbers."

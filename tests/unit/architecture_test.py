@@ -49,6 +49,7 @@ ROOMS = {
         "providers",
         "audit",
         "operations",
+        "holders",
         "acl",
         "state.log",
         "state.views",

@@ -30,6 +30,7 @@ from caserver.server.api.options import Options
 from caserver.server.api.shared_waits import SharedWaits
 from caserver.server.api.signs import Signs
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.holders.census import holder_of
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
@@ -44,7 +45,6 @@ from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, Raft
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.holders import holder_of
 from caserver.server.state.views.key_change import KeyHistory
 from caserver.server.state.views.lifecycle import links
 

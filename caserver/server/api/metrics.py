@@ -21,15 +21,15 @@ from caserver.server.api.documents.servers import Readiness
 from caserver.server.authority.access.limits import SIZE_MAX
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance, servers
 from caserver.server.authority.dispatch import Dispatcher
+from caserver.server.holders.evidence import Finding
+from caserver.server.holders.reasons import FAILURES
 from caserver.server.node.leaf_cache import LeafCache
 from caserver.server.node.survey import Survey, Surveyor
 from caserver.server.operations.ca import Expiry
 from caserver.server.raft.status import RaftStatus
 from caserver.server.state.log import Log, Raft
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.evidence import Finding
 from caserver.server.state.views.lineage import lineage
-from caserver.server.state.views.reasons import FAILURES
 
 NAMED = 20  # holders in each series that names them
 

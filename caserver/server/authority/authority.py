@@ -70,6 +70,8 @@ from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.validity import validity_problems
 from caserver.server.authority.writes import Write, WriteHandlers
+from caserver.server.holders.census import TakeCensus
+from caserver.server.holders.pods import PodLeaves
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.operations.ca import (
     DROP_AFTER,
@@ -116,8 +118,6 @@ from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.acl import ANONYMOUS_ID
 from caserver.server.state.stored.model import CAState, Index, LeafBatch
 from caserver.server.state.views.denial import denial
-from caserver.server.state.views.holders import TakeCensus
-from caserver.server.state.views.pods import PodLeaves
 
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
 LOGGED_MAX = 256  # request IDs of configuration writes that were logged

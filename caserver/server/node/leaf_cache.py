@@ -34,6 +34,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller, Permission
+from caserver.server.holders.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN
 from caserver.server.node.gate import CATCH_UP, NodeGate
 from caserver.server.node.held_chains import HeldChains, cut_at, joined, split
 from caserver.server.node.leaf_requests import LeafRequests, NewLeaf, fail
@@ -48,7 +49,6 @@ from caserver.server.state.views.leaf_contents import OUTDATED, has_revisions, r
 from caserver.server.state.views.lifecycle import epoch, renew_at
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import LAST_MINUTES
-from caserver.server.state.views.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN
 
 LAST_TENTH = 0.9  # of its lifetime, after which a reader waits for the renewal
 WAIT_MAX = 600.0  # seconds that a blocking read waits by default

@@ -1,4 +1,4 @@
-"""Receipts and reports: which holder got which leaf, and what it has in effect. See ``state.views.holders`` for their use.
+"""Receipts and reports: which holder got which leaf, and what it has in effect. See ``holders.census`` for their use.
 
 A read must not cause a log entry, so both are only in memory. Each server passes all that it knows to the others: soon
 after it sent a leaf, when a server connects, before a census, and before it stops. They last while any server runs.
@@ -24,23 +24,23 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.pki.effect_report import tag_of_id
 from caserver.server.acl.permissions import Caller
-from caserver.server.node.pod_table import MaySign, PodTable
-from caserver.server.node.receipt_eviction import evicted
-from caserver.server.node.report_table import ReportTable
-from caserver.server.node.tallies import Tallies
+from caserver.server.holders.census import Census
+from caserver.server.holders.pod_table import MaySign, PodTable
+from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
+from caserver.server.holders.receipt import RELEASED, Receipt
+from caserver.server.holders.receipt_eviction import evicted
+from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
+from caserver.server.holders.report_table import ReportTable
+from caserver.server.holders.reported import Reported, takes_reports
+from caserver.server.holders.tallies import Tallies, Tally
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.ca import IssuedLeaf
-from caserver.server.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage, Tally
+from caserver.server.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.lifecycle import links
-from caserver.server.state.views.pods import Pod, PodReceipt, Signer, pod_holder
-from caserver.server.state.views.receipt import RELEASED, Receipt
-from caserver.server.state.views.reissue import SPARE, reissued_leaves, renew_window
-from caserver.server.state.views.reported import Reported, takes_reports
 
 RECEIPTS_MAX = 100_000  # then a quarter is evicted
 PAGE = 1000  # receipts in a message

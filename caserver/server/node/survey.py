@@ -17,16 +17,16 @@ from msgspec.structs import replace
 from caserver.common.awaiting import shielded, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
+from caserver.server.holders.census import Census, Holding, account_of
+from caserver.server.holders.evidence import Evidence, Finding, Timing, are_confirmed, weigh
+from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.reported import Goal, Reported, RevocationStep, takes_reports
+from caserver.server.holders.risks import Risk, risks
 from caserver.server.node.receipts import Receipts
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.evidence import Evidence, Finding, Timing, are_confirmed, weigh
-from caserver.server.state.views.holders import Census, Holding, account_of
 from caserver.server.state.views.lifecycle import links
-from caserver.server.state.views.reasons import FAILURES
-from caserver.server.state.views.receipt import Receipt
-from caserver.server.state.views.reported import Goal, Reported, RevocationStep, takes_reports
-from caserver.server.state.views.risks import Risk, risks
 
 # Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
 LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0

@@ -9,6 +9,8 @@ import msgspec
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
+from caserver.server.holders.evidence import Finding
+from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.post_quantum import Consent, TrialResult
 from caserver.server.operations.request import (
     CHANGE_TIMEOUT,
@@ -24,8 +26,6 @@ from caserver.server.operations.request import (
 )
 from caserver.server.state.settings.comparison import SettingChange
 from caserver.server.state.stored.model import Stolen
-from caserver.server.state.views.evidence import Finding
-from caserver.server.state.views.reported import RevocationStep
 
 LEAVES_MAX = 128  # in one message between servers, and in one batch of the log
 DROP_AFTER = 5.0  # seconds from the proposal of a leaf to its signature; later leaves are dropped
@@ -260,7 +260,7 @@ class ShortenChains(Request[Plan], frozen=True):
 
 
 class Confirmations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The evidence for the last step of a revocation; ``state.views.evidence`` explains the members."""
+    """The evidence for the last step of a revocation; ``holders.evidence`` explains the members."""
 
     step: RevocationStep  # the last one that is done
     confirmed: int

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from caserver.server.acl.permissions import SERVICE_WRITE
+from caserver.server.holders.pods import PODS_LEVEL
 from caserver.server.operations.ca import DROP_AFTER, LeavesSigned, Terms
 from caserver.server.operations.request import Request, Signs, Writes, operation
-from caserver.server.state.views.pods import PODS_LEVEL
 
 
 class PodKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

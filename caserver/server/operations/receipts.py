@@ -4,22 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+from caserver.server.holders.pods import PodReceipt, Signer
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.reported import Reported
+from caserver.server.holders.tallies import Tally
 from caserver.server.operations.request import PEER_TIMEOUT, Answer, Request, Writes, operation
-from caserver.server.state.views.pods import PodReceipt, Signer
-from caserver.server.state.views.receipt import Receipt
-from caserver.server.state.views.reported import Reported
 
 TALLIES_LEVEL = 3
-
-
-class Tally(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The number of leaves for which a process has written the first receipt."""
-
-    process: str
-    root_id: str
-    hour: int  # of expiry
-    leaves: int
-    first: int  # lowest index of these leaves
 
 
 class ReceiptPage(Answer, frozen=True):

@@ -9,11 +9,11 @@ from caserver.server.api.call import Call
 from caserver.server.api.handlers.agent import get_leaf
 from caserver.server.api.handlers.snapshot import get_snapshot
 from caserver.server.api.options import Options
+from caserver.server.holders.census import holder_of
 from caserver.server.internode.releases import Release
 from caserver.server.node.receipts import PAGE, Receipts
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.model import HOUR
-from caserver.server.state.views.holders import holder_of
 from tests.contract.server.api.handlers.ca_status_test import LEAVES, STATUS, issue, read
 from tests.contract.world import closed, running, waiting
 from tests.testkit.doubles.fakes import SeededEntropy, settle

@@ -9,14 +9,14 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import Call
 from caserver.server.api.handlers.ca_status import get_status
 from caserver.server.api.options import Options
+from caserver.server.holders.reissue import HOLDER_LEAVES_MAX
+from caserver.server.holders.reported import Reported
 from caserver.server.internode.releases import Release
 from caserver.server.node.receipts import PAGE, Receipts
 from caserver.server.operations.ca import IssuedLeaf, SignLeaves
 from caserver.server.operations.receipts import ExchangeReceipts
 from caserver.server.state.stored.commands import IssueLeaves
 from caserver.server.state.stored.model import HOUR, LeafBatch
-from caserver.server.state.views.reissue import HOLDER_LEAVES_MAX
-from caserver.server.state.views.reported import Reported
 from tests.contract.world import running
 from tests.features.holders.api_test import put
 from tests.testkit.doubles.external import FakeVault

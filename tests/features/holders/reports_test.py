@@ -6,12 +6,12 @@ import pytest_asyncio
 from caserver.cli.ca.follow import follow, is_done
 from caserver.pki.effect_report import HEADER, SERVICES_MAX, Obstacle
 from caserver.server.authority.rotation.revocation_progress import unseen_holders
+from caserver.server.holders.census import Census
+from caserver.server.holders.evidence import Evidence
+from caserver.server.holders.reasons import WORDS, Reason
+from caserver.server.holders.report_table import BURST
 from caserver.server.internode.releases import Release
-from caserver.server.node.report_table import BURST
 from caserver.server.state.stored.commands import BeginRevocation
-from caserver.server.state.views.evidence import Evidence
-from caserver.server.state.views.holders import Census
-from caserver.server.state.views.reasons import WORDS, Reason
 from tests.contract.acl_world import get, made_token, put
 from tests.contract.revoking import REPORT, Agent, fleet_of, new_key, read
 from tests.features.holders.receipts_test import record_leaves

@@ -8,7 +8,7 @@ import pytest_asyncio
 from caserver.cli.ca.follow import follow, is_done
 from caserver.client.holder_health import check_holders
 from caserver.pki.effect_report import lasting_name
-from caserver.server.node.report_table import REPORTERS_MAX
+from caserver.server.holders.report_table import REPORTERS_MAX
 from tests.contract.acl_world import put
 from tests.contract.revoking import Agent, fleet_of, read
 from tests.features.holders.lost_reports_test import stall_after_the_withdrawal

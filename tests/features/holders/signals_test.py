@@ -13,9 +13,9 @@ from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.ca.status import status_line
 from caserver.client.holder_health import check_holders, check_revocation, revocation_seconds
 from caserver.server.api.metrics import NAMED
+from caserver.server.holders.reasons import WORDS
 from caserver.server.internode.releases import Release
 from caserver.server.state.views import risks
-from caserver.server.state.views.reasons import WORDS
 from tests.contract.acl_world import MASTER, get, put
 from tests.contract.revoking import fleet_of, read
 from tests.contract.world import waiting

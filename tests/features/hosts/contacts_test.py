@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from caserver.server.holders.census import Census
+from caserver.server.holders.receipt import Receipt
 from caserver.server.state.stored.login import Contact
 from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, machines, with_contact
-from caserver.server.state.views.holders import Census
-from caserver.server.state.views.receipt import Receipt
 from tests.features.hosts.state_test import host, rotated_with
 from tests.testkit.builders.states import DAY, NOW
 from tests.unit.server.state.machine.removals_test import A, B

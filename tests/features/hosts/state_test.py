@@ -4,6 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotFound
+from caserver.server.holders.census import Census
+from caserver.server.holders.receipt import Receipt
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import decode_state, encode_state
 from caserver.server.state.machine.join_groups import member_of
@@ -12,9 +14,7 @@ from caserver.server.state.stored.acl import ACLMode, ACLState, ServiceIdentity,
 from caserver.server.state.stored.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
 from caserver.server.state.stored.login import HOST_METHOD, Host
 from caserver.server.state.stored.results import Refused
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.hosts import find_host, host_title
-from caserver.server.state.views.receipt import Receipt
 from tests.testkit.builders.states import DAY, NOW, applied, rotated
 from tests.unit.server.state.machine.removals_test import A, B, at_level_3
 

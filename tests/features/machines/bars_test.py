@@ -9,6 +9,8 @@ from immutables import Map
 from msgspec.structs import replace
 
 from caserver.server.acl.machines.principals import Explained, require_unbarred
+from caserver.server.holders.census import DeletedCallers, holder_of
+from caserver.server.holders.receipt import Receipt
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.removals import BARS_MAX, bars_of, removals_of, with_removals
 from caserver.server.state.machine.state_machine import CAStateMachine
@@ -17,8 +19,6 @@ from caserver.server.state.stored.login import Bar, Principal
 from caserver.server.state.stored.machine_commands import AddBar
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.results import Refused
-from caserver.server.state.views.holders import DeletedCallers, holder_of
-from caserver.server.state.views.receipt import Receipt
 from tests.contract.acl_world import get, made_token, put, secret_of
 from tests.contract.revoking import fleet_of, read
 from tests.features.hosts.api_test import YEAR, hosts

@@ -17,9 +17,9 @@ from caserver.pki.keys import public_key_der as der_of
 from caserver.server.api.call import Call
 from caserver.server.api.handlers import pods as handlers
 from caserver.server.api.options import Options
+from caserver.server.holders.pod_table import SIGNERS_MAX
 from caserver.server.internode.releases import Release
 from caserver.server.node.pod_chains import PodChains
-from caserver.server.node.pod_table import SIGNERS_MAX
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.state.stored.model import HOUR
 from tests.contract.acl_world import MASTER, get, made_token, put, secret_of

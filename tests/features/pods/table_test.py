@@ -5,10 +5,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from caserver.common.pod_times import PROJECTION
-from caserver.server.node.pod_table import SIGNERS_MAX, PodTable
+from caserver.server.holders.pod_table import SIGNERS_MAX, PodTable
+from caserver.server.holders.pods import Pod, PodReceipt, Signer
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.model import HOUR
-from caserver.server.state.views.pods import Pod, PodReceipt, Signer
 
 POD = Pod("c", "", "shop", "web-1", "u", "", 1)
 RECEIPTS = [

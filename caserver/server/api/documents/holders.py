@@ -9,10 +9,10 @@ from typing import Annotated
 from msgspec import Meta
 
 from caserver.server.api.documents.ca import Count, Document, instant
+from caserver.server.holders.evidence import Finding
+from caserver.server.holders.reasons import FAILURES, WORDS, Reason
+from caserver.server.holders.risks import Risk
 from caserver.server.node.survey import Survey
-from caserver.server.state.views.evidence import Finding
-from caserver.server.state.views.reasons import FAILURES, WORDS, Reason
-from caserver.server.state.views.risks import Risk
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
 Written = Annotated[Count, Meta(description="Holders that have only written files.")]

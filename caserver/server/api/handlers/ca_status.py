@@ -27,17 +27,17 @@ from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.api.documents.holders import AtRisk, Failing, Straggler
 from caserver.server.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.holders.census import Census
+from caserver.server.holders.progress import Progress, progress
+from caserver.server.holders.reasons import WORDS
 from caserver.server.node.survey import Survey
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.model import CARoot, CAState, LeafBatch
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.lifecycle import kept_because, listed_until, renew_at, urgent_facts
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
 from caserver.server.state.views.live_services import ServiceLeaves
-from caserver.server.state.views.progress import Progress, progress
-from caserver.server.state.views.reasons import WORDS
 
 PAUSE = 1.0  # seconds between two answers to a blocking query while only leaves change
 PAGE = 100  # services in an answer

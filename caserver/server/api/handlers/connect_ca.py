@@ -54,6 +54,8 @@ from caserver.server.api.freshness import (
     with_servers,
 )
 from caserver.server.api.route import LARGE_BODY_MAX
+from caserver.server.holders.receipt import RELEASE_LEVEL, ledger_name
+from caserver.server.holders.reported import takes_reports
 from caserver.server.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -86,8 +88,6 @@ from caserver.server.state.views.leaf_contents import grants_version, has_revisi
 from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.lifecycle import renew_at, roots_index
 from caserver.server.state.views.links import early_end
-from caserver.server.state.views.receipt import RELEASE_LEVEL, ledger_name
-from caserver.server.state.views.reported import takes_reports
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1
 _RETURNED_MAX = 32  # roots in a header

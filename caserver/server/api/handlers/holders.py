@@ -28,9 +28,9 @@ from caserver.server.api.freshness import fresh_state
 from caserver.server.api.handlers.ca_status import Doubt
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.rotation.revocation_time import RevocationTime, revocation_time
+from caserver.server.holders.evidence import add_partners, unable_partners
+from caserver.server.holders.reported import Goal
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.views.evidence import add_partners, unable_partners
-from caserver.server.state.views.reported import Goal
 
 NAMED = 100  # holders of each kind in an answer
 

@@ -19,13 +19,13 @@ from caserver.server.api.documents.grants import read_ttl
 from caserver.server.api.documents.pods import CLUSTER_MAX, HeldPods, PodLeaf, PodRequest, PodsReport, PodsRequest
 from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.connect_ca import check_ca, not_signed, signed_together
+from caserver.server.holders.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at
 from caserver.server.node.pod_chains import PodChains
 from caserver.server.operations.ca import IssuedLeaf, Terms
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Failure
 from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.levels import require_level
-from caserver.server.state.views.pods import PODS_LEVEL, Pod, PodReceipt, refresh_at
 
 
 async def sign(node: NodeView, call: Call) -> Reply:

@@ -15,11 +15,11 @@ from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.documents.ca import UNMARSHAL
 from caserver.server.api.handlers.connect_ca import check_ca, report_header
+from caserver.server.holders.reasons import Reason
+from caserver.server.holders.reported import Reported
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.leaf_contents import settings_of
-from caserver.server.state.views.reasons import Reason
-from caserver.server.state.views.reported import Reported
 
 _KNOWN = {each.value: each.value for each in Obstacle} | {"": ""}
 _VERDICTS = {each.value: each.value for each in Verdict}

@@ -22,12 +22,12 @@ from caserver.server.api.documents.holders import (
     Written,
 )
 from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.holders.evidence import unable_partners
+from caserver.server.holders.reported import RevocationStep, takes_reports
 from caserver.server.operations.ca import RevocationReport, Revoke
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.model import CAState, Stolen
-from caserver.server.state.views.evidence import unable_partners
 from caserver.server.state.views.levels import require_level
-from caserver.server.state.views.reported import RevocationStep, takes_reports
 
 _ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
 _UNCHECKED = "Holders that are not behind and have files, but in whose programs no check has ruled out the old roots."

@@ -87,13 +87,13 @@ from caserver.server.api.route import (
 from caserver.server.api.routes import openapi
 from caserver.server.api.routes.acl import ACL_ROUTES
 from caserver.server.api.routes.federation import FEDERATION_ROUTES, JWT_ROUTES
+from caserver.server.holders.reported import RevocationStep
 from caserver.server.node.archive import ARCHIVE_MAX
 from caserver.server.operations import ca, cluster
 from caserver.server.operations.grants import ChangeGrant, RenewLeaves
 from caserver.server.operations.pods import SignForPods
 from caserver.server.operations.post_quantum import MakeTrial, ReadTrial
 from caserver.server.operations.request import Request
-from caserver.server.state.views.reported import RevocationStep
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]

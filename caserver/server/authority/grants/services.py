@@ -19,6 +19,8 @@ from caserver.server.authority.post_quantum import findings
 from caserver.server.authority.post_quantum.rules import algorithms_with
 from caserver.server.authority.post_quantum.trials import Trials, Tried
 from caserver.server.authority.writes import Attempt, DecideAgain, Write
+from caserver.server.holders.pods import PodLeaves, PodWait
+from caserver.server.holders.reissue import renew_window
 from caserver.server.operations.grants import ChangeKeyGrant, GrantChanged, GrantRequest, RenewLeaves
 from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
 from caserver.server.state.settings.comparison import short_duration
@@ -28,8 +30,6 @@ from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import LastExpiries
 from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import check_ttl, settings_of
-from caserver.server.state.views.pods import PodLeaves, PodWait
-from caserver.server.state.views.reissue import renew_window
 
 SERVICES_MAX = 5000  # with a grant
 _NOTICE = 25  # seconds until an agent reads the roots again, which announce the change

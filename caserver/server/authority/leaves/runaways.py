@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from caserver.server.holders.reissue import HOLDER_LEAVES_MAX
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.views.hosts import host_title
-from caserver.server.state.views.reissue import HOLDER_LEAVES_MAX
 
 LASTS = 60.0  # seconds at the limit after which a caller is reported
 PAUSE = 30.0  # seconds without a refusal after which a caller has left the limit; a loop of agents pauses after each

@@ -17,12 +17,12 @@ from caserver.errors import InvalidConfig
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, Verdict
 from caserver.server.authority.post_quantum.rules import Question
+from caserver.server.holders.census import Census, Holding
+from caserver.server.holders.reported import Goal
 from caserver.server.operations.ca import Plan
 from caserver.server.operations.post_quantum import Consent, TrialFinding, TrialResult
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.holders import Census, Holding
 from caserver.server.state.views.partner_views import NO_BUNDLE_FORM
-from caserver.server.state.views.reported import Goal
 
 _HOLDERS_NAMED, _LINES_MAX = 3, 50
 _UNKNOWN, _CALLS = "(unknown)", "(calls)"  # in the place of a service

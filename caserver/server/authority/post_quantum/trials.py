@@ -34,13 +34,13 @@ from caserver.server.authority.post_quantum.rules import (
     require_triable,
 )
 from caserver.server.authority.writes import Attempt, Write
+from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.operations.post_quantum import MakeTrial, ReadTrial, TrialRead, TrialResult
 from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log, submit
 from caserver.server.state.stored.commands import SetTrial
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
-from caserver.server.state.views.holders import Census, TakeCensus
 from caserver.server.state.views.partner_views import NO_BUNDLE_FORM
 
 QUIET, LONGEST = 15.0, 45.0  # seconds of waiting: after the last answer, and in all; clients wait for 60

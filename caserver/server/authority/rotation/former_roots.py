@@ -26,6 +26,12 @@ from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
 from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
+from caserver.server.holders.census import AFTER_RESTORE, Census, TakeCensus
+from caserver.server.holders.evidence import Timing, weigh
+from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
+from caserver.server.holders.reasons import WORDS, Reason
+from caserver.server.holders.reissue import RENEW_WINDOW_MIN
+from caserver.server.holders.reported import Goal
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership
@@ -41,8 +47,6 @@ from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBatch, RequestRecord
 from caserver.server.state.stored.results import Applied, Refused
-from caserver.server.state.views.evidence import Timing, weigh
-from caserver.server.state.views.holders import AFTER_RESTORE, Census, TakeCensus
 from caserver.server.state.views.key_fates import destroys, key_warnings
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import offered
@@ -54,10 +58,6 @@ from caserver.server.state.views.partner_views import (
     polling_time,
     withdrawal_warnings,
 )
-from caserver.server.state.views.pods import OLD_ROOTS, PodReceipt, PodWait
-from caserver.server.state.views.reasons import WORDS, Reason
-from caserver.server.state.views.reissue import RENEW_WINDOW_MIN
-from caserver.server.state.views.reported import Goal
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning

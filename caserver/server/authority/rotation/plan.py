@@ -35,6 +35,8 @@ from caserver.server.authority.rotation.root_change import (
     with_effective,
     with_pods,
 )
+from caserver.server.holders.pods import NO_PODS, PodWait
+from caserver.server.holders.reissue import reissue_time
 from caserver.server.operations.ca import Effect, Plan, RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.device_keys import is_destroyed
@@ -48,8 +50,6 @@ from caserver.server.state.views.lifecycle import EXTERNAL_LEAD, latest_rotation
 from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, offered
 from caserver.server.state.views.partner_views import rotation_warnings
-from caserver.server.state.views.pods import NO_PODS, PodWait
-from caserver.server.state.views.reissue import reissue_time
 
 _ORDER = tuple(Effect)  # smallest effect first
 # Not one of the warnings, which scripts expect to be empty for an ordinary rotation.

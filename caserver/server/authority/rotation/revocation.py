@@ -36,6 +36,11 @@ from caserver.server.authority.rotation.former_roots import pods_ending_with
 from caserver.server.authority.rotation.revocation_progress import Verdict, judge
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, Submit, Write
+from caserver.server.holders.census import TakeCensus
+from caserver.server.holders.evidence import Timing
+from caserver.server.holders.pods import OLD_ROOTS, PodLeaves
+from caserver.server.holders.reissue import urgent_window
+from caserver.server.holders.reported import RevocationStep, takes_reports
 from caserver.server.operations.ca import (
     Confirmations,
     DistrustRoot,
@@ -53,11 +58,6 @@ from caserver.server.state.machine.revocation import begin_revocation, is_unfini
 from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
 from caserver.server.state.stored.model import CARoot, CAState, Revocation, RootID, Stolen
 from caserver.server.state.stored.results import Refused
-from caserver.server.state.views.evidence import Timing
-from caserver.server.state.views.holders import TakeCensus
-from caserver.server.state.views.pods import OLD_ROOTS, PodLeaves
-from caserver.server.state.views.reissue import urgent_window
-from caserver.server.state.views.reported import RevocationStep, takes_reports
 
 NAMED_MAX = 100  # holders in a report
 _SHOWN_MAX = 64  # characters of an unknown name

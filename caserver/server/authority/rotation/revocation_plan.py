@@ -11,6 +11,8 @@ from caserver.pki.granted_names import is_address
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict
+from caserver.server.holders.census import AFTER_RESTORE, Census
+from caserver.server.holders.reported import RevocationStep
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
 from caserver.server.state.machine.removals import removals_of
@@ -20,12 +22,10 @@ from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.views.contacts import successors
-from caserver.server.state.views.holders import AFTER_RESTORE, Census
 from caserver.server.state.views.hosts import find_host, host_title
 from caserver.server.state.views.key_fates import key_warnings
 from caserver.server.state.views.lifecycle import is_replaceable
 from caserver.server.state.views.partner_views import READERS, revocation_warnings
-from caserver.server.state.views.reported import RevocationStep
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"

@@ -13,12 +13,12 @@ from math import ceil
 from msgspec import Struct
 
 from caserver.common.text.quoting import first_few
+from caserver.server.holders.census import Census
+from caserver.server.holders.evidence import Evidence, Timing, add_partners, weigh
+from caserver.server.holders.reissue import RENEW_WINDOW_MIN
+from caserver.server.holders.reported import GRACE, Goal, RevocationStep
 from caserver.server.state.stored.model import CAState, RootID, Stolen
-from caserver.server.state.views.evidence import Evidence, Timing, add_partners, weigh
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
-from caserver.server.state.views.reissue import RENEW_WINDOW_MIN
-from caserver.server.state.views.reported import GRACE, Goal, RevocationStep
 
 _NAMED_MAX = 5  # services with unknown holders
 

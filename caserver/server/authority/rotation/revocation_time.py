@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
 from caserver.server.authority.rotation.revocation_progress import unseen_holders
+from caserver.server.holders.census import Census
+from caserver.server.holders.evidence import Evidence
+from caserver.server.holders.reissue import RENEW_WINDOW_MIN, SIGNED_MAX, URGENT_SHARE, urgent_window
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.model import CAState, Stolen
-from caserver.server.state.views.evidence import Evidence
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.partner_views import (
     CONFIRMED_WITHIN,
@@ -27,7 +28,6 @@ from caserver.server.state.views.partner_views import (
     may_trust,
     polling_time,
 )
-from caserver.server.state.views.reissue import RENEW_WINDOW_MIN, SIGNED_MAX, URGENT_SHARE, urgent_window
 
 SLOW = 60  # seconds for new leaves above which a higher signing limit is advised
 _LIMIT_STEP = 10  # leaves per second

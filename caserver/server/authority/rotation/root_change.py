@@ -27,6 +27,8 @@ from caserver.pki.keys import key_info
 from caserver.pki.post_quantum.parameters import name_of, type_and_bits
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes, within_limits
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
+from caserver.server.holders.pods import PodWait
+from caserver.server.holders.reissue import reissue_time, renew_window
 from caserver.server.operations.ca import RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.expiry import kept_until
@@ -37,8 +39,6 @@ from caserver.server.state.views.leaf_contents import settings_of
 from caserver.server.state.views.lifecycle import linked_roots, listed_until, with_plausible_times
 from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, anchors_until, carried_during, oldest_first
-from caserver.server.state.views.pods import PodWait
-from caserver.server.state.views.reissue import reissue_time, renew_window
 
 
 def expected_root_change(

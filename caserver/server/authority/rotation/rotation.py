@@ -45,6 +45,7 @@ from caserver.server.authority.rotation.plan import PlannedChange, keeps_externa
 from caserver.server.authority.rotation.preparation import Preparation, PreparedChange, without_old_key
 from caserver.server.authority.rotation.root_change import completed_root_change, with_pods
 from caserver.server.authority.writes import Attempt, Submit, Write
+from caserver.server.holders.pods import PodLeaves, PodWait
 from caserver.server.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Inspection
@@ -64,7 +65,6 @@ from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.held_keys import key_of
 from caserver.server.state.views.levels import require_level, require_level_for
 from caserver.server.state.views.lineage import lineage
-from caserver.server.state.views.pods import PodLeaves, PodWait
 
 ABORTED_CLEANUP_AFTER = 60  # seconds after an aborted change; a late provider call may still create something
 _ABORTED = "aborted"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from caserver.server.state.views.pods import PODS_LEVEL
+from caserver.server.holders.pods import PODS_LEVEL
 from tests.sim.mesh import changes, plan
 from tests.sim.mesh.clocks import DAY, HOUR
 from tests.sim.mesh.plan import EPISODES

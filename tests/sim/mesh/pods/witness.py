@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
+from caserver.server.holders.pods import PODS_LEVEL
 from caserver.server.state.stored.commands import PruneRoots, RestoreCommit
-from caserver.server.state.views.pods import PODS_LEVEL
 from tests.sim.mesh.pods.operator import FORGOTTEN, Advice
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
 from tests.sim.mesh.witness import Witness

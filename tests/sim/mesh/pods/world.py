@@ -7,7 +7,7 @@ from dataclasses import replace
 from math import inf
 
 from caserver.common.pod_times import PROJECTION
-from caserver.server.state.views.receipt import Receipt
+from caserver.server.holders.receipt import Receipt
 from tests.sim.mesh import world
 from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.plan import Episode

@@ -11,6 +11,8 @@ from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidReque
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.pki.post_quantum.trial import Trial, TrialLeaf
 from caserver.server.acl.permissions import Caller
+from caserver.server.holders.pods import Pod, PodReceipt, Signer
+from caserver.server.holders.receipt import Receipt
 from caserver.server.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
 from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, post_quantum, receipts
 from caserver.server.operations.ca import SignLeaves
@@ -22,8 +24,6 @@ from caserver.server.state.stored.acl import ACLMode, Grant, Policy, ServiceIden
 from caserver.server.state.stored.federation import Endpoint
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import ServiceGrant, Stolen
-from caserver.server.state.views.pods import Pod, PodReceipt, Signer
-from caserver.server.state.views.receipt import Receipt
 from tests.testkit.builders import acl_states
 
 HUSH = "hush-hush"

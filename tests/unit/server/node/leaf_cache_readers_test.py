@@ -9,8 +9,8 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied, RateLimited, Unavailable
 from caserver.server.acl.permissions import Caller
+from caserver.server.holders.reissue import renew_window
 from caserver.server.node.leaf_cache import RENEWALS_MAX
-from caserver.server.state.views.reissue import renew_window
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.leaf_rig import Rig, running
 

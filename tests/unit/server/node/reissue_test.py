@@ -12,11 +12,11 @@ from cryptography.x509 import DNSName, SubjectAlternativeName
 from caserver.pki.certificates import extension, load_certificate
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
+from caserver.server.holders.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN, reissue_time
 from caserver.server.node.leaf_cache import LeafCache
 from caserver.server.operations.ca import LeavesSigned
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.state.stored.model import Effective
-from caserver.server.state.views.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN, reissue_time
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.rigs.leaf_rig import new_cache, new_receipts
 from tests.testkit.rigs.nodes import Node, active, leading_node, split_chain

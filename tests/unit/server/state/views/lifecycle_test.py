@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from caserver.server.holders.reissue import renew_window
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.expiry import kept_until, may_prune
 from caserver.server.state.stored.commands import AbortChange, BeginChange, EndCleanup, ExpireLeaves, PruneRoots
@@ -30,7 +31,6 @@ from caserver.server.state.views.lifecycle import (
     roots_index,
     rotation_at,
 )
-from caserver.server.state.views.reissue import renew_window
 from tests.testkit.builders.states import (
     DAY,
     NOW,

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
+from caserver.server.holders.census import Census
 from caserver.server.state.stored.model import CARoot, CAState, LeafBatch
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.lifecycle import renew_at, with_plausible_times
 
 _POINTS = 40  # of the past

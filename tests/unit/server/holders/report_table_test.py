@@ -1,7 +1,7 @@
 """The table of reports is bounded, and a caller that makes up reports displaces only its own."""
 
-from caserver.server.node.report_table import ACCOUNT_MAX, REPORTERS_MAX, ReportTable
-from caserver.server.state.views.reported import Reported
+from caserver.server.holders.report_table import ACCOUNT_MAX, REPORTERS_MAX, ReportTable
+from caserver.server.holders.reported import Reported
 from tests.testkit.doubles.fakes import ManualClock
 
 

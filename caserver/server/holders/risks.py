@@ -15,13 +15,13 @@ from msgspec import Struct
 
 from caserver.pki.chain import accepts
 from caserver.pki.effect_report import Obstacle, tag_of_id
+from caserver.server.holders.census import Holding
+from caserver.server.holders.evidence import Finding, Timing
+from caserver.server.holders.reasons import FAILURES, Reason
+from caserver.server.holders.reported import GRACE, Goal, Reported
 from caserver.server.state.stored.model import CARoot, CAState
-from caserver.server.state.views.evidence import Finding, Timing
-from caserver.server.state.views.holders import Holding
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
-from caserver.server.state.views.reasons import FAILURES, Reason
-from caserver.server.state.views.reported import GRACE, Goal, Reported
 
 TRUSTS_WITHDRAWN = "it still trusts a withdrawn root"
 MAY_TRUST_WITHDRAWN = "it may still trust a withdrawn root"

@@ -14,17 +14,17 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle, tag_of_id
+from caserver.server.holders.census import Census, Holding, account_of
+from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.reasons import FAILURES, Reason
+from caserver.server.holders.reissue import RENEW_WINDOW_MIN
+from caserver.server.holders.reported import GRACE, Goal, Reported, RevocationStep
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
-from caserver.server.state.views.holders import Census, Holding, account_of
 from caserver.server.state.views.partner_views import POLLED_WITHIN, lacks_root, may_poll, may_trust, trusts_withdrawn
-from caserver.server.state.views.pods import PodReceipt
-from caserver.server.state.views.reasons import FAILURES, Reason
-from caserver.server.state.views.reissue import RENEW_WINDOW_MIN
-from caserver.server.state.views.reported import GRACE, Goal, Reported, RevocationStep
 
 _HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 ALL_SERVICES = "(all)"  # in the place of the service of a partner

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import same_authority
 from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, tag_of_id
+from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
 from caserver.server.state.views.links import offered
-from caserver.server.state.views.receipt import SHARED_FROM, Receipt
 
 REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
 GRACE = 40.0  # seconds in which a healthy holder reports a change; one whose server hangs follows after 36

@@ -21,6 +21,9 @@ from msgspec.structs import replace
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
+from caserver.server.holders.pods import PodReceipt, named_signers
+from caserver.server.holders.receipt import Receipt, read_ledger_name
+from caserver.server.holders.reported import Goal, LostReport, Reported
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.machine.removals import barred_in, bars_of, removals_of
 from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
@@ -29,9 +32,6 @@ from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, parts
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.server.state.views.contacts import is_shared, machines, successors
 from caserver.server.state.views.hosts import host_title
-from caserver.server.state.views.pods import PodReceipt, named_signers
-from caserver.server.state.views.receipt import Receipt, read_ledger_name
-from caserver.server.state.views.reported import Goal, LostReport, Reported
 
 # A few milliseconds of work. A leaf needs several turns of the leader's event loop, so longer steps would starve the fleet.
 _AT_ONCE = 200  # receipts, batches, reports or holders

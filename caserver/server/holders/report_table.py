@@ -12,9 +12,9 @@ from operator import attrgetter, itemgetter
 
 from caserver.common.environment import Clock
 from caserver.errors import RateLimited
-from caserver.server.node.receipt_eviction import above_share
-from caserver.server.state.views.holders import account_of
-from caserver.server.state.views.reported import Reported
+from caserver.server.holders.census import account_of
+from caserver.server.holders.receipt_eviction import above_share
+from caserver.server.holders.reported import Reported
 
 REPORTS_MAX = 200_000  # then a quarter is evicted
 ACCOUNT_MAX, REPORTERS_MAX = 20_000, 64  # reports that stay of one account, and of one holder on one service

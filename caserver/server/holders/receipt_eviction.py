@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable
 from operator import attrgetter
 from typing import TypeVar
 
-from caserver.server.state.views.holders import without_name
-from caserver.server.state.views.pods import PodReceipt
-from caserver.server.state.views.receipt import Receipt
+from caserver.server.holders.census import without_name
+from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.receipt import Receipt
 
 T = TypeVar("T")
 

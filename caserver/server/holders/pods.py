@@ -15,9 +15,9 @@ from msgspec import Struct
 
 from caserver.common.pod_times import PROJECTION, REFRESH_DELAY, REFRESH_MARGIN
 from caserver.common.text.quoting import first_few
+from caserver.server.holders.receipt import Receipt
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
-from caserver.server.state.views.receipt import Receipt
 
 PODS_LEVEL = 3
 

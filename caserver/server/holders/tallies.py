@@ -10,9 +10,20 @@ from collections import Counter
 from collections.abc import Iterator
 from math import inf
 
-from caserver.server.operations.receipts import Tally
+import msgspec
+
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.stored.model import HOUR, CAState
+
+
+class Tally(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The number of leaves for which a process has written the first receipt."""
+
+    process: str
+    root_id: str
+    hour: int  # of expiry
+    leaves: int
+    first: int  # lowest index of these leaves
 
 
 class Tallies:

@@ -14,9 +14,9 @@ from functools import cache
 
 from msgspec.structs import astuple, replace
 
+from caserver.server.holders.pods import PodReceipt, ServedPod, Signer, latest_leaves
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import HOST_METHOD
-from caserver.server.state.views.pods import PodReceipt, ServedPod, Signer, latest_leaves
 
 MaySign = Callable[[str, str], bool]  # whether the token with an accessor ID may have leaves of a service
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from caserver.server.holders.census import Census
+from caserver.server.holders.progress import Progress, progress
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.state.machine.expiry import kept_until
 from caserver.server.state.machine.ledger import leaves
 from caserver.server.state.stored.model import HOUR, CAState
-from caserver.server.state.views.holders import Census
 from caserver.server.state.views.lifecycle import kept_because
-from caserver.server.state.views.progress import Progress, progress
-from caserver.server.state.views.receipt import Receipt
-from caserver.server.state.views.reissue import RENEW_WINDOW_MIN
 from tests.testkit.builders.states import NOW, ROOT_IDS, applied, initialized, issue, rotated
 
 OLD, NEW, NEWEST = ROOT_IDS

@@ -1,8 +1,8 @@
 """A full table of receipts keeps those that a census needs."""
 
-from caserver.server.node.receipt_eviction import evicted
-from caserver.server.state.views.pods import Pod, PodReceipt
-from caserver.server.state.views.receipt import Receipt
+from caserver.server.holders.pods import Pod, PodReceipt
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.receipt_eviction import evicted
 
 
 def test_a_long_leaf_keeps_its_receipt_beside_later_short_ones():

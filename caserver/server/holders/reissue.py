@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
+from caserver.server.holders.census import DeletedCallers, has_left, without_name
+from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.holders import DeletedCallers, has_left, without_name
-from caserver.server.state.views.pods import PodReceipt
-from caserver.server.state.views.receipt import SHARED_FROM, Receipt
 
 RENEW_WINDOW_MIN = 30.0  # seconds; Consul spreads renewals after a rotation over this time
 RENEW_SHARE = 0.5  # of the signing limit; the rest is for the requests of clients

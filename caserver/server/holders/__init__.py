@@ -1,0 +1,1 @@
+"""Who has a leaf, and how far each holder has followed the roots."""
