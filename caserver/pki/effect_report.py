@@ -19,9 +19,11 @@ PATH = "/v1/connect/ca/report"
 # roots differs from that in the last answer, the server may lack the reports, so the holder sends all of them again.
 HEADER = "X-Caserver-Reports"
 # A parameter of an order for leaves, by which a holder says that a report will follow. Its value is ``Report.reporter``, or
-# ``TRANSIENT`` for ``Report.is_transient``.
+# ``TRANSIENT`` for ``Report.is_transient``. In a blocking query for the roots, it is always ``Report.reporter``, and shows
+# that this process is connected.
 REPORTER, TRANSIENT = "reporter", "transient"
 SERVICES_MAX = 100  # in one report
+CONFIGURED_MAX = 2000  # services in ``Report.configured``; a process with more sends no list
 ROOTS_MAX = 64  # for one service
 DUE_MAX = 3600  # seconds, like exec_roots_spread
 REPEAT_AFTER = 60.0  # seconds after which a holder repeats a report with an obstacle
@@ -56,7 +58,7 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
 
     service: str
     expires_at: Annotated[
-        int, Meta(ge=0, description="Epoch seconds; of the newest leaf that the holder has received.")
+        int, Meta(ge=0, description="Epoch seconds; of the newest leaf that the holder has received; 0 without a leaf.")
     ]
     roots: Annotated[Tags, Meta(description="The trust bundle in effect; empty if it is unknown.")]
     path: Annotated[
@@ -70,6 +72,10 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     unchecked: Annotated[bool, Meta(description="No look at the program has ruled out former roots.")] = False
     trial: Annotated[Tag | None, Meta(description="The latest X-Caserver-Trial for which it has a verdict.")] = None
     verdict: Annotated[str, Meta(max_length=32, description="A code; Accepts if the program accepts ML-DSA.")] = ""
+    verified: Annotated[
+        bool, Meta(description="Each program has shown these roots to a check, acknowledged them, or reports itself.")
+    ] = False
+    port_closed: Annotated[bool, Meta(description="The files are written, but the checked port is closed.")] = False
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
@@ -82,6 +88,11 @@ class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):
     is_last: Annotated[bool, Meta(description="The process ends now, so no further report follows.")] = False
     is_transient: Annotated[bool, Meta(description="Its programs end with this process.")] = False
     run: Annotated[Tag | None, Meta(description="Stays while the process runs, also if Reporter changes.")] = None
+    configured: Annotated[
+        Annotated[tuple[str, ...], Meta(max_length=CONFIGURED_MAX)] | None,
+        Meta(description="All services of this process, also refused ones. Without it, the last list stays."),
+    ] = None
+    shuts_down: Annotated[bool, Meta(description="With IsLast: the machine shuts down, with all its programs.")] = False
 
 
 PATIENT = frozenset({Obstacle.RESTART_DUE, Obstacle.LOADING})  # obstacles that end by themselves
