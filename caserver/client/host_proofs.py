@@ -37,18 +37,18 @@ class UnknownHost(UnexpectedResponse):
 class Proofs:
     """The proofs of one login. No time outlasts it, so a clock that was wrong leaves no damage."""
 
-    def __init__(self, call: Callable[..., Answer], clock: Clock) -> None:
+    def __init__(self, call: Callable[..., Answer], clock: Clock, *, is_ephemeral: bool = False) -> None:
         """``call`` sends a request without a token."""
         self._call, self._clock = call, clock
         self.clocks = ""  # names both clocks if they differ
-        self._former: dict[str, str] = {}  # names the key that a join replaces
+        self._facts = {"ephemeral": "yes"} if is_ephemeral else {}  # a join adds the key that it replaces
 
     def send(self, stored: StoredKey, join_token: str = "", *, age: int = 0) -> Answer:
         """Return the answer with a token; UnknownHost or another ClientError. The first proof is ``age`` seconds old."""
         at, left = epoch_seconds(self._clock) - age, _ATTEMPTS
         guesses: list[int] | None = None
         while True:
-            proof = make_proof(stored.key, at, describe_machine(stored.file) | self._former)
+            proof = make_proof(stored.key, at, describe_machine(stored.file) | self._facts)
             body = json.dumps({"Proof": proof, **self._invitation(join_token)}).encode()
             try:
                 answer = self._call("POST", PATH, body=body)
@@ -77,7 +77,7 @@ class Proofs:
         if found := self._accepted(pending, join_token, host):
             return found
         if present := usable_keys(key_file):
-            self._former = {"former": credential_of(present[0].key).hex()}
+            self._facts["former"] = credential_of(present[0].key).hex()
         stored = new_key(key_file, join_token, entropy) if len(pending) < _PENDING_MAX else pending[0]
         try:
             return stored, self.send(stored, join_token, age=1)  # the next login needs a later proof

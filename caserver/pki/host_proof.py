@@ -15,7 +15,8 @@ from caserver.pki.keys import public_key_der
 AUDIENCE = "caserver/join"
 SKEW_MAX = 60  # seconds between the clocks of host and leader; a proof is valid for this long
 _WANTED = re.compile(r"; next proof: iat=([0-9]{1,11})$")
-_FACTS = {"label": 64, "release": 24, "disk": 8, "boot": 8, "former": 64}  # of a machine -> characters at most
+# The facts of a machine, and their characters at most.
+_FACTS = {"label": 64, "release": 24, "disk": 8, "boot": 8, "former": 64, "ephemeral": 3}
 _LAST = 10**11  # epoch seconds; not every later time is a date
 
 

@@ -120,7 +120,9 @@ def credentials_of(
         if given.jwts and access.auth_method:
             from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - as above
 
-            request = MachineLogin(access.auth_method, given.jwts, given.state_dir / KEY_FILE, runtime, on_join)
+            request = MachineLogin(
+                access.auth_method, given.jwts, given.state_dir / KEY_FILE, runtime, on_join, is_ephemeral=given.departs
+            )
         login = Login(call, request, runtime=runtime)
         if given.joined is not None:
             login.take(given.joined)

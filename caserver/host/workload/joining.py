@@ -132,13 +132,12 @@ def _sender(given: Invitation, source: str, state_dir: Path, wanted: Settings) -
         _require_all_services(source, given, wanted)
         return lambda ca, roots: _send(ca, given, source, state_dir, roots)
     host = wanted.access.credentials
-    if not (jwts := host.jwts if isinstance(host, JoinedHost) else None):
+    if not (isinstance(host, JoinedHost) and (jwts := host.jwts)):
         raise ClientError(f"{source} has a machine string, which needs a JWT", "give -jwt-command or -jwt-file, too")
     from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - few hosts need it
 
-    return lambda ca, _: MachineLogin(given.auth_method, jwts, state_dir / KEY_FILE, ca.runtime).accepted(
-        partial(ca.call, anonymous=True)
-    )
+    login = partial(MachineLogin, given.auth_method, jwts, state_dir / KEY_FILE, is_ephemeral=host.departs)
+    return lambda ca, _: login(ca.runtime).accepted(partial(ca.call, anonymous=True))
 
 
 def _require_all_services(source: str, given: JoinString, wanted: Settings) -> None:

@@ -316,6 +316,7 @@ def _host(host: Host | None) -> Mapping[str, object]:
     if host is None:
         return {}
     optional = {name: value for name in ("name", "uses", "joined_with", "kept_until") if (value := getattr(host, name))}
+    optional["ephemeral"] = host.is_ephemeral or None
     optional["names"] = _names(host.claims or ())
     optional["machine"] = _principal(host.principal) if host.principal else None
     return {"services": host.services, "joined": host.expires_at is None, **optional}

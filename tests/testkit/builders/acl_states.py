@@ -188,7 +188,9 @@ def check_derived(acl):
         subject = (HOST_METHOD, each.id) if isinstance(each, Host) else (each.auth_method.lower(), each.subject)
         if subject[0]:
             subjects.setdefault(subject, set()).add(key)
-        if (end := getattr(each, "kept_until", None) or each.expires_at) is not None:
+        if (
+            end := getattr(each, "kept_until", None) or getattr(each, "ephemeral_until", None) or each.expires_at
+        ) is not None:
             expiring.setdefault(end, set()).add(key)
     machines = [(each.principal, {key}) for key, each in acl.hosts.items() if each.principal]
     assert sorted((name, set(group)) for name, group in acl.lookup.principals.items()) == sorted(machines)

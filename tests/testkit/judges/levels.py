@@ -35,7 +35,7 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
-from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
@@ -161,6 +161,8 @@ def _machine_commands(state, name, at, chance):
     """Return a join by JWT or a login, and one of the ways in which that ends."""
     machine = Principal("", "machine", chance.choice("ab"))
     host = Host(f"m {name}", "", ("web",), name.encode(), at, None, name=machine.value, principal=machine)
+    if state.level >= PRESENCE_LEVEL and machine.value == "a":
+        host = msgspec.structs.replace(host, ephemeral_until=at + states.DAY)
     known = state.acl.host_of(machine) or host
     login = acl_states.token(f"t {name}", expires_at=at + 60)
     login = msgspec.structs.replace(login, auth_method="m1", subject=machine.value, subject_claim=machine.claim)

@@ -31,10 +31,13 @@ _log = logging.getLogger("caserver.client")
 class _JWTProofs(Proofs):
     """Proofs with a JWT in place of a join token."""
 
-    def __init__(self, call: Call, clock: Clock, auth_method: str, jwt: str, present: StoredKey | None) -> None:
+    def __init__(
+        self, call: Call, clock: Clock, auth_method: str, jwt: str, present: StoredKey | None, *, is_ephemeral: bool
+    ) -> None:
         """The servers compare the ``present`` key with the JWT, but never make it a new host: an image may contain it."""
-        super().__init__(call, clock)
-        self._former = {"former": credential_of(present.key).hex()} if present else {}
+        super().__init__(call, clock, is_ephemeral=is_ephemeral)
+        if present:
+            self._facts["former"] = credential_of(present.key).hex()
         self._members = {"AuthMethod": auth_method, "BearerToken": jwt}
         self.refusal = "the servers have refused the JWT"  # the answer to the latest proof with the JWT
 
@@ -63,10 +66,13 @@ class MachineLogin(HostLogin):
         key_file: Path,
         runtime: Runtime,
         on_join: Callable[[Answer], object] = lambda _: None,
+        *,
+        is_ephemeral: bool,
     ) -> None:
         """``on_join`` gets the answer after the machine has become a new host."""
         super().__init__(None, key_file, clock=runtime.clock, entropy=runtime.entropy)
         self._auth_method, self._source, self._on_join = auth_method, source, on_join
+        self._is_ephemeral = is_ephemeral
         self._unanswered = "", -inf  # a JWT that no server has judged yet, and until when it is sent again (monotonic)
         self._is_own_key = False  # until the servers have compared the key with a JWT, it may be from a copied disk
 
@@ -88,7 +94,7 @@ class MachineLogin(HostLogin):
         present = next(iter(usable_keys(self._key_file)), None)
         if present is None:
             return self._with_jwt(call, None)
-        with_key = partial(Proofs(call, self._clock).send, present)
+        with_key = partial(Proofs(call, self._clock, is_ephemeral=self._is_ephemeral).send, present)
         if self._is_own_key:
             try:
                 return present, with_key()
@@ -109,7 +115,9 @@ class MachineLogin(HostLogin):
     def _with_jwt(self, call: Call, present: StoredKey | None) -> Joined:
         if self._clock.monotonic() >= self._unanswered[1]:
             self._unanswered = jwt_of(self._source), self._clock.monotonic() + _JWT_KEPT
-        proofs = _JWTProofs(call, self._clock, self._auth_method, self._unanswered[0], present)
+        proofs = _JWTProofs(
+            call, self._clock, self._auth_method, self._unanswered[0], present, is_ephemeral=self._is_ephemeral
+        )
         try:
             found = present and (present, proofs.send(present, _NAME))
         except UnknownHost:

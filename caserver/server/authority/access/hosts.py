@@ -33,18 +33,18 @@ from caserver.server.operations.grants import Names
 from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from caserver.server.operations.request import Answer
 from caserver.server.state.log import Log, submit
+from caserver.server.state.machine.host_ends import end_after_login
 from caserver.server.state.machine.join_groups import member_of
 from caserver.server.state.machine.removals import key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
-from caserver.server.state.stored.level_numbers import NAMES_LEVEL
-from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
+from caserver.server.state.stored.level_numbers import NAMES_LEVEL, PRESENCE_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD, TOKEN_LIFETIME, Contact, Host
 from caserver.server.state.stored.machine_commands import DismissHost
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, with_contact
 from caserver.server.state.views.hosts import check_name, find_host
 
-TOKEN_LIFETIME = 3600  # seconds
 USES_MAX = 10_000  # of one join token
 _GROUP_EXPIRES_MAX = 90 * 86400  # seconds; of a join token for several hosts, which stays in a launch template
 _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
@@ -140,6 +140,8 @@ class Hosts:
         host = replace(host, credential=credential, expires_at=None, proved_at=proved_at, kept_until=UNSET)
         if state.level >= NAMES_LEVEL:
             host = _with_machine(state, host, _address(caller), machine, is_join=bool(new or former.expires_at))
+        if state.level >= PRESENCE_LEVEL and host.principal:  # no other host could join again
+            host = replace(host, ephemeral_until=self._end_of(state, host, now) if machine["ephemeral"] else UNSET)
         token = Token(
             accessor_id=request.accessor_id,
             secret_hash=self._hasher.hash(state, request.secret),
@@ -153,6 +155,11 @@ class Hosts:
             subject=host.id,
         )
         return SetHost(caller.request_id, now, host, b"" if new else former.credential, former.modify_index, token)
+
+    def _end_of(self, state: CAState, host: Host, now: int) -> int:
+        """Only a trusted clock moves the end of an ephemeral host to an earlier time: its leaves may still be valid."""
+        end = end_after_login(state, now)
+        return max(end, host.ephemeral_until or 0) if self._guard.fault() else end
 
     def _new_host(self, state: CAState, caller: Caller, request: Join, credential: bytes, former: str) -> Host | None:
         """A key that calls itself the former key only asks whether it is still a host. Other disks may have it, too."""

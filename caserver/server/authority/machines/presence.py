@@ -13,14 +13,13 @@ from caserver.server.authority.access.limits import require_room_for_bar
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.writes import WriteHandlers
 from caserver.server.operations.login import BeginBar, Depart, EndBar
+from caserver.server.state.machine.host_ends import kept_for
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.commands import ACLCommand
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.machine_commands import AddBar, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.contacts import is_shared
-
-KEPT_MIN = 24 * 3600  # seconds; the JWTs of Azure live this long, and those of AWS and Google an hour
 
 
 class Presence:
@@ -53,8 +52,7 @@ class Presence:
         if is_shared(host):
             raise Conflict("several machines use the key of this host, so it stays a holder: another one may still run")
         now = self._writes.now
-        kept = max([KEPT_MIN, *(root.leaf_ttl_max for root in state.roots)])
-        return MarkDeparture(caller.request_id, now, host.id, now + kept)
+        return MarkDeparture(caller.request_id, now, host.id, now + kept_for(state))
 
     def _bar(self, state: CAState, caller: Caller, request: BeginBar) -> ACLCommand:
         if (method := state.acl.auth_method(request.auth_method)) is None:

@@ -158,7 +158,7 @@ def with_only_hosts(acl: ACLState, hosts: Map[bytes, Host]) -> ACLState:
 
 
 def without_expired(acl: ACLState, now: int) -> ACLState:
-    """Return ``acl`` without expired tokens and join tokens, and without the hosts that have shut down long ago."""
+    """Return ``acl`` without expired tokens and join tokens, and without the hosts of machines that are long gone."""
     if acl.next_expiry is None or acl.next_expiry > now:
         return acl
     return _without(acl, [key for at, group in acl.lookup.expiring.items() if at <= now for key in group])

@@ -35,6 +35,7 @@ from caserver.server.state.machine.grants_apply import (
     with_freed_templates,
     without_expired_names,
 )
+from caserver.server.state.machine.host_ends import with_later_ends
 from caserver.server.state.machine.inheritance import inheritance_of, next_epoch
 from caserver.server.state.machine.jwt_apply import add_jwt_keys, set_jwt_settings
 from caserver.server.state.machine.ledger import expired, hour_is_over, record, with_serials, without, without_roots
@@ -107,7 +108,7 @@ def apply(state: CAState, command: Command) -> Step:
     if not isinstance(command, IssueLeaves):
         if after.restored_index == state.restored_index:
             after = with_released_keys(state, after, command.at)
-        after = with_edits(state, after, command)
+        after = with_edits(state, with_later_ends(state, after, command), command)
     return after if after.configuration is state.configuration else with_freed_templates(state, after), result
 
 

@@ -32,7 +32,17 @@ HASH_BYTES = 32
 TOKENS_RESERVED = 2  # for each host: the one in use, and the next one
 _HOST_BYTES, _HOST_TOKEN_BYTES = 256, 380  # stored at most, without the services and the description of the host
 # Members that only some hosts have.
-HOST_OPTIONS = ("name", "uses", "joined_with", "follows", "contacts", "claims", "principal", "kept_until")
+HOST_OPTIONS = (
+    "name",
+    "uses",
+    "joined_with",
+    "follows",
+    "contacts",
+    "claims",
+    "principal",
+    "kept_until",
+    "ephemeral_until",
+)
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 

@@ -16,6 +16,7 @@ from caserver.server.state.stored.value import Value
 
 HOST_METHOD = "(host)"  # in the place of the auth method in tokens of hosts; no auth method can have this name
 SUBJECT_CLAIM = "sub"
+TOKEN_LIFETIME = 3600  # seconds; of the token of a host
 
 _NAMES = {
     "bound_audiences": "BoundAudiences",
@@ -148,6 +149,12 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     claims: tuple[Claim, ...] | UnsetType = UNSET  # only for leaves whose key the host has made
     principal: Principal | UnsetType = UNSET  # the machine, if it has joined with a JWT; level 4, as is the next one
     kept_until: int | UnsetType = UNSET  # the machine has shut down, and the host ends then unless it returns
+    ephemeral_until: int | UnsetType = UNSET  # the host ends then, with its last leaf, unless it logs in again; level 5
+
+    @property
+    def is_ephemeral(self) -> bool:
+        """Whether the machine has said that it may vanish for good."""
+        return self.ephemeral_until is not UNSET
 
     @property
     def is_present(self) -> bool:
@@ -157,7 +164,7 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     @property
     def ends_at(self) -> int | None:
         """The instant from which the state drops the host or join token."""
-        return self.kept_until or self.expires_at
+        return self.kept_until or self.ephemeral_until or self.expires_at
 
     def __repr__(self) -> str:  # without the hash of the secret
         return f"Host({self.id!r}, services={self.services!r}, expires_at={self.expires_at!r})"
