@@ -32,6 +32,7 @@ class Effect(Struct, frozen=True):
     serves_bundle: bool = False
     unchecked: bool = False
     is_pending: bool = False  # a newer identity is on its way to them
+    verified: bool = False
 
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:

@@ -40,7 +40,7 @@ from caserver.client.model.step import (
     time_problem,
 )
 from caserver.client.reports import Reporter
-from caserver.client.servers import Servers, is_outage
+from caserver.client.servers import Servers, is_outage, is_unknown_token
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy
 from caserver.common.key_types import PrivateKey
@@ -124,10 +124,13 @@ class Feed:
         self._foreign_ids: Mapping[str, str] = {}  # by service: why these servers do not issue its given SPIFFE ID
         self._is_permitted = False  # one of them has got a leaf since the last question
         self._problems: dict[str, str] = {}  # by service or subject
+        self._forbidden: set[str] = set()  # services whose last order the servers have refused with 403
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
         self._closed = False
         servers.check = self._check
+        if reporter is not None:
+            servers.presence = self._holder | {REPORTER: reporter.name}
         servers.expect(self._until_order)
         servers.expect(servers.until_login)
         for work in (self._follow_roots, self._renew):
@@ -424,7 +427,8 @@ class Feed:
             results = _read_signed(answer, len(csrs))
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
-            self._failed(dict.fromkeys(services, str(exc)), retry_after, is_outage=is_outage(exc))
+            problems = dict.fromkeys(services, str(exc))
+            self._failed(problems, retry_after, is_outage=is_outage(exc), forbidden=_forbidden_by(exc, services))
             return False
         self._note({_TOKEN: ""})
         return self._receive(roots, private_keys, results)
@@ -436,19 +440,24 @@ class Feed:
     def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""
         new, problems = dict[str, Leaf](), dict[str, str]()
+        forbidden = []
         for (service, key), result in zip(private_keys.items(), results, strict=True):
             try:
                 new[service] = _checked(result, key, _spiffe_id(asked, service))
             except ValueError as exc:
                 problems[service] = str(exc)
                 self._servers.note_refusal(result.error)
+                if result.status == HTTPStatus.FORBIDDEN:
+                    forbidden.append(service)
         self._catch_up_on_partners(new)
         with self._changed:
             # After a rotation, a leaf may arrive before its root.
             self._changed.wait_for(lambda: self._closed or all(map(self._accepts, new.values())), _ROOTS_TIME)
             accepted = {service: leaf for service, leaf in new.items() if self._accepts(leaf)}
             problems |= {each: "the leaf leads to no root of the trust bundle" for each in new if each not in accepted}
-            self._failed(problems, is_outage=any(each.status >= HTTPStatus.INTERNAL_SERVER_ERROR for each in results))
+            has_outage = any(result.status >= HTTPStatus.INTERNAL_SERVER_ERROR for result in results)
+            self._forbidden -= accepted.keys()
+            self._failed(problems, is_outage=has_outage, forbidden=forbidden)
             self._note(dict.fromkeys(accepted, ""))
             if accepted:
                 _log_lost_names(self.identities.leaves, accepted)
@@ -459,8 +468,16 @@ class Feed:
     def _accepts(self, leaf: Leaf) -> bool:
         return self._memory.listed.accepts(leaf)
 
-    def _failed(self, problems: Mapping[str, str], retry_after: float | None = None, *, is_outage: bool) -> None:
+    def _failed(
+        self,
+        problems: Mapping[str, str],
+        retry_after: float | None = None,
+        *,
+        is_outage: bool,
+        forbidden: Collection[str] = (),
+    ) -> None:
         with self._changed:
+            self._forbidden = self._forbidden.difference(problems).union(forbidden)
             self._advance(Failed({each: self._entropy.uniform(0.0, 1.0) for each in problems}, retry_after, is_outage))
             self._note(problems)
 
@@ -481,7 +498,13 @@ class Feed:
     def _tell_reporter(self) -> None:
         if self._reporter is not None:
             failing = {each for each, problem in self._problems.items() if problem}
-            self._reporter.follow(self._memory, self._now(), failing=failing, is_connected=_BUNDLE not in failing)
+            self._reporter.follow(
+                self._memory,
+                self._now(),
+                failing=failing,
+                forbidden=self._forbidden,
+                is_connected=_BUNDLE not in failing,
+            )
 
     def _note(self, problems: Mapping[str, str]) -> None:
         """Remember the last problem of some services. Log the changes in one line, with the problem of the first one."""
@@ -507,6 +530,12 @@ class Feed:
 def _listed(services: Sequence[str]) -> str:
     more = len(services) - _LISTED_MAX
     return ", ".join(services[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _forbidden_by(error: ClientError, services: Sequence[str]) -> Sequence[str]:
+    """Return the services of an order if the servers have refused it as a whole. An unknown token cannot report that."""
+    is_forbidden = isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN
+    return services if is_forbidden and not is_unknown_token(error) else ()
 
 
 def _log_lost_names(former: Mapping[str, Leaf], new: Mapping[str, Leaf]) -> None:

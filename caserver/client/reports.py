@@ -2,6 +2,7 @@
 
 The owner says what its programs use, and the feed what it has from the servers. A report has only the services that have
 changed. It waits for a change that is under way, so that each step of a rotation costs one request. A failure never waits.
+The first report to each server process, and for each caller, lists all services.
 
 The servers tell workload agents apart by their machine and the path of their state file. That path must change with a
 reload: after a restart with another path, a revocation waits for an agent that no longer exists.
@@ -32,6 +33,7 @@ from caserver.client.servers import Servers, is_outage
 from caserver.client.usable import Usable
 from caserver.common.backoff import Backoff
 from caserver.pki.effect_report import (
+    CONFIGURED_MAX,
     DUE_MAX,
     HEADER,
     PATH,
@@ -57,9 +59,9 @@ _log = logging.getLogger("caserver.client")
 
 
 class _Supply(Struct, frozen=True):
-    """What the feed knows of one service that has a leaf."""
+    """What the feed knows of one service that has a leaf, or that the servers refuse."""
 
-    expires_at: int
+    expires_at: int  # 0 without a leaf
     obstacle: Obstacle | None
     is_due: bool  # its next leaf comes at once
     is_moving: bool  # it comes within the reissue window, after a change of the CA
@@ -76,7 +78,7 @@ class _State(Struct, frozen=True):
 class _Sent(Struct, frozen=True):
     state: _State
     at: float  # monotonic
-    header: str  # of the answer
+    header: str  # of the answer; empty if that server may lack the list of services
     caller: object
 
 
@@ -102,13 +104,16 @@ class Reporter:
         self.run: str = before.run if before else servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex()
         self.announced = TRANSIENT if is_transient else name  # in orders for leaves
         self._is_transient = is_transient
-        self._servers, self._name, self._only_last = servers, name, only_last
+        self.name = name
+        self._servers = servers
+        self._only_last = only_last
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
         self._changed = servers.runtime.condition()  # guards everything below
         self._roots: RootsAnswer | None = None  # None while the servers fail
         self._caller: object = None
+        self._configured: tuple[str, ...] | None = None  # None if a report cannot list so many services
         self._supplies: Mapping[str, _Supply] = {}
         self._effects: Mapping[str, Effect] = {}
         self._judge, self._trials = judge, dict[str, str]()  # by service: the latest trial that has begun
@@ -129,10 +134,12 @@ class Reporter:
                 self._changed.notify_all()
                 self._take_part()
 
-    def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
-        """Take the state of the feed. ``failing`` are the services whose last order has failed."""
+    def follow(
+        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str], is_connected: bool
+    ) -> None:
+        """Take the state of the feed. The last order has failed for ``failing``, and with 403 for ``forbidden``."""
         roots = memory.last_answer if is_connected and memory.last_answer and memory.last_answer.reports else None
-        supplies = _supplies(memory, roots, now, failing) if roots else {}
+        supplies = _supplies(memory, roots, now, failing, forbidden) if roots else {}
         version, caller = memory.identities.version, self._servers.caller
         with self._changed:
             if roots is self._roots and (supplies, version, caller) == (self._supplies, self._version, self._caller):
@@ -143,6 +150,7 @@ class Reporter:
             if roots is not None and roots is not self._roots:
                 self._sent = {name: each for name, each in self._sent.items() if each.header == roots.reports}
             self._roots, self._supplies, self._version, self._caller = roots, supplies, version, caller
+            self._configured = tuple(memory.services) if len(memory.services) <= CONFIGURED_MAX else None
             self._changed.notify_all()
             if roots is not None and not self._has_started:
                 self._has_started = True
@@ -158,7 +166,8 @@ class Reporter:
         if not trial_id or self._judge is None or self._closed or self._effects_version < self._version:
             return
         settled = {name for name, each in self._effects.items() if each.obstacle or not each.is_pending}
-        if services := [each for each in self._supplies if each in settled and self._trials.get(each) != trial_id]:
+        with_leaf = (name for name, supply in self._supplies.items() if supply.expires_at)
+        if services := [name for name in with_leaf if name in settled and self._trials.get(name) != trial_id]:
             from caserver.client.post_quantum import runs  # noqa: PLC0415 - most clients never see a trial
 
             self._trials |= dict.fromkeys(services, trial_id)
@@ -211,12 +220,8 @@ class Reporter:
 
     def _states(self) -> dict[str, _State]:
         return {
-            name: _State(
-                each.expires_at,
-                replace(effect, obstacle=first_of((effect.obstacle, each.obstacle)), is_pending=False),
-                self._verdicts.get(name),
-            )
-            for name, each in self._supplies.items()
+            name: _State(supply.expires_at, _reported(effect, supply), self._verdicts.get(name))
+            for name, supply in self._supplies.items()
             if (effect := self._effects.get(name))
         }
 
@@ -247,10 +252,13 @@ class Reporter:
     def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
         now = self._clock.monotonic()
         services = tuple(_written(*each, now) for each in states.items())
-        report = Report(self._name, services, is_last, self._is_transient, self.run)
         try:
             self._servers.log_in()
             caller = self._servers.caller
+            with self._changed:
+                informed = {sent.header for sent in self._sent.values() if sent.caller == caller}
+            configured = None if informed else self._configured
+            report = Report(self.name, services, is_last, self._is_transient, self.run, configured)
             # The blocking query finds out whether the server is gone. Leaving it here would also end an order.
             answer = self._servers.call(
                 "PUT", self._path, body=msgspec.json.encode(report), timeout=_TIMEOUT, may_move=False
@@ -261,6 +269,8 @@ class Reporter:
         with self._changed:
             if caller == self._servers.caller:
                 header = answer.headers.get(HEADER, "")
+                if informed and header not in informed:
+                    header = ""
                 self._sent |= {name: _Sent(each, now, header, caller) for name, each in states.items()}
             had_failed, self._has_failed = self._has_failed, False
         self._outages.reset()
@@ -292,7 +302,9 @@ class OwnReporter(Reporter):
         self._histories: dict[str, History] = {}
         self._process, self._usable = os.getpid(), usable
 
-    def follow(self, memory: Memory, now: Now, *, failing: Collection[str], is_connected: bool) -> None:
+    def follow(
+        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str], is_connected: bool
+    ) -> None:
         """Take the state of the feed."""
         identities = self._usable.of(memory.identities) if self._usable else memory.identities
         obstacle = Obstacle.OLD_LIBRARY if self._usable and self._usable.problem else None
@@ -302,11 +314,11 @@ class OwnReporter(Reporter):
                 history = self._histories.setdefault(name, History())
                 history.add(leaf, identities.bundle)
                 effects[name] = Effect(
-                    *history.oldest([history.chain], [history.roots]), confirmed=True, obstacle=obstacle
+                    *history.oldest([history.chain], [history.roots]), confirmed=True, verified=True, obstacle=obstacle
                 )
         with self._changed:
             self.update(identities.version, effects)
-            super().follow(memory, now, failing=failing, is_connected=is_connected)
+            super().follow(memory, now, failing=failing, forbidden=forbidden, is_connected=is_connected)
 
     def leave(self) -> None:
         """Send the last report if that is quick. The child of a fork does not speak for its parent."""
@@ -321,10 +333,16 @@ def _own_verdict(_service: str, _trial: Trial) -> Verdict:
     return Verdict.ACCEPTS if has_mldsa() else Verdict.OLD_LIBRARY
 
 
-def _supplies(memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[str]) -> dict[str, _Supply]:
+def _supplies(
+    memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[str], forbidden: Collection[str]
+) -> dict[str, _Supply]:
     found, time = {}, memory.clock.at(now)
     for name, service in memory.services.items():
-        if (held := service.newest) is None:
+        held = service.newest
+        if name in forbidden and (held is None or held.issued.not_after <= time):
+            found[name] = _Supply(0, Obstacle.NO_LEAF, is_due=False, is_moving=False)
+            continue
+        if held is None:
             continue
         obstacle = Obstacle.NO_LEAF if name in failing else None
         if held.is_valid(time, SKEW) and not held.is_valid(now.wall):
@@ -333,6 +351,13 @@ def _supplies(memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[
         is_moving = left <= roots.window and is_outdated(held, roots.signing)
         found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON, is_moving)
     return found
+
+
+def _reported(effect: Effect, supply: _Supply) -> Effect:
+    """Return an effect with the obstacle of the feed. Without a leaf, that is the cause of all other obstacles."""
+    if not supply.expires_at:
+        return Effect(effect.roots, effect.path, obstacle=supply.obstacle)
+    return replace(effect, obstacle=first_of((effect.obstacle, supply.obstacle)), is_pending=False)
 
 
 def _written(service: str, state: _State, now: float) -> ServiceReport:
@@ -348,6 +373,7 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         due_in=min(max(ceil(left), 0), DUE_MAX),
         serves_bundle=effect.serves_bundle,
         unchecked=effect.unchecked,
+        verified=effect.verified,
         trial=state.verdict[0] if state.verdict else None,
         verdict=state.verdict[1] if state.verdict else "",
     )

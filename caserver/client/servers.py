@@ -178,6 +178,7 @@ class Servers:
         self.authorities = authorities or Authorities()
         self._current = self.addresses[start % len(self.addresses)]
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
+        self.presence: Mapping[str, str] = {}  # parameters by which blocking queries show that a holder is connected
         self._checked: str | None = None  # the server that has passed the check, and not failed since
         self._token: Secret | None = None  # the last one; asking the credentials may take long
         self._timeout = _FIRST_ANSWER_TIME if len(self.addresses) > 1 else _ANSWER_TIME
@@ -187,6 +188,7 @@ class Servers:
         self._kept, self._closed = Kept(), False
         self._waits = Waits()
         self._query: tuple[Client | None, float] = None, -inf  # the last blocking query, and its planned end
+        self._is_query_outdated = False  # another token has ended it
         for each in self.addresses:
             self._client(each, None, 0)
 
@@ -284,18 +286,21 @@ class Servers:
         if at is not None:
             wait = self._waits.plan(began, digest) if was_idle else self._waits.probe(began)
             try:
-                # Roots need no token, but servers prefer clients with one.
-                client = self._client(at, self._token, wait.timeout)
-                client._on_sign = on_sign if wait.digest else None  # noqa: SLF001 - not offered to programs
                 with self._call_ended:  # a call may have begun since
                     self._call_ended.wait_for(self._is_idle, USUAL.busy if was_idle else 0.0)
+                    self._is_query_outdated = False
+                    # Roots need no token, but it tells the servers who is connected.
+                    client = self._client(at, self._token, wait.timeout)
+                    client._on_sign = on_sign if wait.digest else None  # noqa: SLF001 - not offered to programs
                     self._query = client, clock.monotonic() + wait.seconds if repeat else inf
                     self._calling[client] = at
-                answer = self._roots_of(client, at, {"index": index, **wait.parameters})
+                answer = self._roots_of(client, at, {"index": index, **wait.parameters, **self.presence})
                 if not self.authorities.is_outdated(answer):
                     self._take(at, answer)
                     return answer
             except ClientError as exc:
+                if self._is_query_outdated:  # the server has not failed
+                    return self.roots()
                 if self._checked == at:  # otherwise another thread has ended the query
                     is_proxy = isinstance(exc, UnexpectedResponse) and exc.status == HTTPStatus.GATEWAY_TIMEOUT
                     now = clock.monotonic()
@@ -313,8 +318,19 @@ class Servers:
             with suppress(ClientError):  # it expires anyway
                 at = self._usable()
                 self._call_one(self._client(at, former, self._timeout), at, "POST", _LOGOUT, query=None, body=None)
-        self._token = self._credentials.token()
-        return self._token
+        token = self._credentials.token()
+        if token != self._token:
+            self._change_token(token)
+        return token
+
+    def _change_token(self, token: Secret | None) -> None:
+        """End a long query with the former token, or this holder would look away. Before a planned login, queries are short."""
+        with self._call_ended:
+            self._token = token
+            query, ends_at = self._query
+            if self.presence and query in self._calling and ends_at > self.runtime.clock.monotonic() + _SOON:
+                self._is_query_outdated = True
+                query.interrupt()
 
     @property
     def caller(self) -> object:

@@ -4,6 +4,8 @@ Files count when their command has succeeded, a stream when its client has taken
 seen. Of several, the oldest leaf and the oldest roots are in effect. A socket without a client has the newest ones,
 unless a client from before the restart of the agent has yet to return.
 
+Commands and messages of the Workload API only deliver an identity. A check or Envoy's acknowledgement verifies it.
+
 A service with ``exec_roots`` but without ``exec`` confirms only its roots; a later leaf counts as written. After a restart of
 the agent with a pending command, leaf and roots are unknown until the command has succeeded. ``-once`` reports its files as
 written.
@@ -165,8 +167,11 @@ class Effects:
             is_pending = not self._has_come(since + _AWAITED, now)
         else:
             self._pending.pop(workload.service, None)
+        roots, path = history.oldest(uses.chains, uses.bundles)
         return Effect(
-            *history.oldest(uses.chains, uses.bundles),
+            roots,
+            path,
+            verified=bool(roots) and not is_failure(obstacle) and self._is_verified(workload, streams),
             confirmed=uses.confirmed,
             unchecked=uses.unchecked,
             obstacle=obstacle,
@@ -193,6 +198,18 @@ class Effects:
         if self._sockets.has_failed(service):
             uses.obstacles.append(Obstacle.SOCKET_FAILED)
         return uses
+
+    def _is_verified(self, workload: Workload, streams: Sequence[Stream]) -> bool:
+        """Return whether every program of a service has shown its roots. A check speaks for files and socket helpers.
+
+        A program that has only been sent its roots may have loaded nothing, and still accept the thief.
+        """
+        if workload in self._checks and self._checks[workload][0].rules_out_former:
+            return True
+        if workload.directory is not None or not all(stream.acknowledges for stream in streams):
+            return False
+        parts = {part for stream in streams for service, part in stream.uses if service == workload.service}
+        return parts == {"leaf", "roots"}
 
     def _planned_restart(self, restart_at: float | None, now: float) -> Obstacle | None:
         """Return the obstacle for a restart that is further away than the usual pause between commands."""

@@ -132,7 +132,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
     """Answer the first request, each request for other names, and each change."""
     caller.granted(needs_leaf=False)  # do not read the requests of others
     ending = ExitStack()
-    stream = ending.enter_context(caller.streams.opened())
+    stream = ending.enter_context(caller.streams.opened(acknowledges=True))
     subscription = Subscription(caller.user, stream, caller.streams.clock)
     asked = asyncio.ensure_future(anext(requests, None))
     changed: asyncio.Future[None] | None = None

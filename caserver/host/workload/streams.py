@@ -27,8 +27,9 @@ class Message(Struct, frozen=True):
 class Stream:
     """One call of the Workload API or of SDS. Envoy has one for the leaf, and one for the roots."""
 
-    def __init__(self, on_change: Callable[[], object]) -> None:
+    def __init__(self, on_change: Callable[[], object], *, acknowledges: bool = False) -> None:
         self._on_change = on_change
+        self.acknowledges = acknowledges  # its client says whether it has loaded a message
         self._services: Collection[str] = ()
         self._sent = self._taken = Message()
         self.is_waiting = False  # for the client to take the last message
@@ -107,9 +108,9 @@ class Streams:
         return {use for each in self._open for use in each.uses}
 
     @contextmanager
-    def opened(self) -> Iterator[Stream]:
+    def opened(self, *, acknowledges: bool = False) -> Iterator[Stream]:
         """Count a stream until the block ends."""
-        stream = Stream(self._on_change)
+        stream = Stream(self._on_change, acknowledges=acknowledges)
         self._open[stream] = None
         try:
             yield stream

@@ -131,7 +131,7 @@ async def test_a_single_run_sends_one_last_report(rig, tmp_path, problem):
 
     assert await agent.run_once(settings) == bool(problem)
     ((service,),), (report,) = [each.services for each in rig.ca.reports], rig.ca.reports
-    assert (report.is_last, service.confirmed) == (True, False)
+    assert (report.is_last, report.configured, service.confirmed) == (True, ("web",), False)
     assert (service.path, service.obstacle) == (((), Obstacle.COMMAND_FAILED) if problem else (rig.ca.tags(), ""))
 
 
@@ -139,7 +139,7 @@ async def test_a_single_run_just_ends_with_an_older_server(tmp_path):
     with serving(ca := FakeCA()) as address:
         agent, settings = Rig(ca, address).made({"web": files(tmp_path)})
         assert await agent.run_once(settings) == 0
-    assert not [each for each in ca.asked if "report" in each[1]]
+    assert not [each for each in ca.asked if REPORT in each[1]]
 
 
 async def test_after_a_reload_with_another_state_file_the_name_changes_and_the_run_stays(rig, tmp_path):
@@ -160,3 +160,20 @@ async def test_after_a_reload_with_another_state_file_the_name_changes_and_the_r
     assert run
     assert a != b
     assert [each.reporter for each in rig.ca.reports] == [a, b, b, a]
+
+
+async def test_a_reload_that_only_removes_a_service_reports_the_new_list(rig, tmp_path):
+    rig.ca.denied["db"] = "Permission denied"
+    both = rig.made({name: files(tmp_path / name) for name in ("web", "db")}, state_file=str(tmp_path / "state"))[1]
+    machine = Machine(Runtime(rig.ca.clock), execute=rig.execute, configure_logs=lambda _: None)
+    agent = Agent(lambda: replace(both, workloads=both.workloads[:1]), {}, machine)
+    running = asyncio.create_task(agent.run(both))
+    await rig.reported("db", expires_at=0, obstacle=Obstacle.NO_LEAF, confirmed=False)
+    await rig.reported(confirmed=True, obstacle="")
+    count = len(rig.ca.reports)
+    agent.reload()
+    await asyncio.to_thread(rig.ca.await_request, REPORT, count + 1)
+    agent.stop()
+    await running
+
+    assert [report.configured for report in rig.ca.reports if report.configured] == [("web", "db"), ("web",)]

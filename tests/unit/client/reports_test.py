@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
@@ -112,12 +113,13 @@ def test_only_changes_are_sent_until_the_server_asks_for_all(ca):
         ca.ttl *= 2
         ca.change_grant("s7")
         ca.reported("s7")
-        assert [len(each.services) for each in ca.reports] == [1]
+        assert [(len(report.services), report.configured) for report in ca.reports] == [(1, None)]
         ca.reports.clear()
         ca.take_reports("2")
         for each in services:
             ca.reported(each)
         assert [len(each.services) for each in ca.reports] == [SERVICES_MAX, 1]
+        assert [report.configured for report in ca.reports] == [tuple(services), None]
 
 
 def test_a_header_that_always_differs_costs_one_report_for_each_answer_with_roots(ca):
@@ -146,6 +148,26 @@ def test_another_token_gets_all_reports_again(ca, tmp_path):
         (tmp_path / "new").write_text("second")
         (tmp_path / "new").replace(file)
         wait_for("a report", lambda: asked(ca, REPORT)[-1][2] == "second" or None)
+        wait_for("a query", lambda: asked(ca, ROOTS)[-1][2] == "second" or None)
+    assert [report.configured for report in ca.reports] == [("web",)] * 2
+
+
+def test_another_token_ends_a_long_query(ca, tmp_path):
+    file = tmp_path / "token"
+    with (
+        serving(ca) as address,
+        ThreadPoolExecutor() as pool,
+        closing(Servers([address], credentials=TokenFile(file))) as servers,
+    ):
+        servers.presence = {"reporter": NAME}
+        last = servers.roots()
+        for count, token in enumerate(("first", "second"), 1):
+            waiting = pool.submit(servers.roots_after, last, lambda _: None)
+            ca.await_request(NAME, count)
+            file.write_text(token)
+            servers.log_in()
+            waiting.result(10)
+    assert [token for _, path, token in ca.asked if NAME in path] == ["", "first"]
 
 
 def test_only_a_login_of_another_subject_names_another_caller(ca, tmp_path):
@@ -209,12 +231,46 @@ def test_a_failing_order_is_reported_with_the_withdrawn_root(ca):
         ca.reported(obstacle="", path=ca.tags())
 
 
-def test_a_service_without_a_leaf_is_not_reported(ca):
-    ca.denied["db"] = "Permission denied"
-    with feeding(ca, "web", "db"):
+@pytest.mark.parametrize("had_leaf", [False, True])
+def test_a_refused_service_without_a_valid_leaf_is_reported_repeatedly(had_leaf):
+    ca = FakeCA(clock := ManualClock())
+    ca.take_reports()
+    ca.denied = {} if had_leaf else {"web": "Permission denied"}
+    with feeding(ca, runtime=Runtime(clock)):
         ca.reported()
-        next_roots(ca)
-    assert [each.service for report in ca.reports for each in report.services] == ["web"]
+        ca.denied["web"] = "Permission denied"
+        for seconds in (ca.ttl.total_seconds() + 600, REPEAT_AFTER):
+            next_roots(ca)
+            ca.reports.clear()
+            clock.jump(seconds)
+            ca.wake()
+            ca.reported(expires_at=0, obstacle=Obstacle.NO_LEAF, confirmed=False, verified=False)
+
+
+@pytest.mark.parametrize("status", [403, 429, 503])
+def test_only_a_refusal_reports_a_service_without_a_leaf(ca, status):
+    ca.refusals[SIGN] = Refusal(status, "no")
+    with feeding(ca) as (feed, reporter):
+        wait_for("a failed order", lambda: feed.problem("web") or None)
+        reporter.finish(20)
+    assert bool(ca.reports) == (status == 403)
+
+
+def test_a_blocking_query_names_the_process_and_the_holder(ca):
+    with feeding(ca, holder="node-1"):
+        ca.reported(verified=True)
+        ca.await_request(f"{ROOTS}?holder=node-1&index={ca.index}&reporter={ca.reports[0].reporter}&")
+
+
+def test_a_server_whose_first_report_was_a_change_still_gets_the_list(ca):
+    with feeding(ca, reporter=lambda servers: Reporter(servers, NAME)) as (_, reporter):
+        reporter.update(99, {"web": Effect()})
+        ca.reported()
+        ca.await_request("index=")
+        ca.headers[HEADER] = "2"
+        reporter.update(99, {"web": Effect(confirmed=True)})
+        ca.reported(confirmed=True)
+        wait_for("the list", lambda: ca.wake() or ca.reports[-1].configured)
 
 
 def test_a_leaf_that_the_clock_of_the_host_rejects_is_reported():

@@ -413,7 +413,45 @@ async def test_files_without_a_check_are_unchecked(rig, settings, expected):
     async with rig.agent(**settings):
         await rig.after(10, rig.rotate, rig.host.shorten)
         await rig.after(20, rig.host.withdraw)
-        assert rig.effect.unchecked == expected
+        assert (rig.effect.unchecked, rig.effect.verified) == (expected, "check" in settings)
+
+
+@pytest.mark.parametrize(
+    ("secrets", "settings", "expected"),
+    [
+        (("default", "ROOTCA"), {"directory": None}, True),
+        (("default",), {"directory": None}, False),
+        (("ROOTCA",), {"directory": None}, False),
+        (("default", "ROOTCA"), {"command": RELOAD}, False),
+    ],
+)
+async def test_envoy_verifies_a_service_that_has_no_weaker_consumer(rig, secrets, settings, expected):
+    async with rig.agent(**settings):
+        streams = [Envoy(rig, name) for name in secrets]
+        await rig.after(0)
+        assert not rig.effect.verified
+        await rig.after(0, *(stream.ack for stream in streams))
+        assert rig.effect.verified == expected
+        helper = asyncio.create_task(socket_helper(rig))
+        await rig.after(0)
+        assert not rig.effect.verified
+        await rig.after(0, helper.cancel, *(stream.close for stream in streams))
+
+
+async def socket_helper(rig):
+    async for _ in follow(rig.caller(), dict([SECURITY_HEADER]), x509_svids):
+        rig.leaf = rig.host.identities.leaves["web"]
+        rig.bundle = rig.host.identities.bundle
+
+
+@pytest.mark.parametrize("check", [None, CHECK])
+async def test_only_a_check_verifies_the_program_behind_a_socket_helper(rig, check):
+    async with rig.agent(directory=None, check=check):
+        helper = asyncio.create_task(socket_helper(rig))
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        assert await rig.after(10, rig.host.withdraw) == ("B", "B", True, None)
+        assert rig.effect.verified == bool(check)
+        helper.cancel()
 
 
 async def test_a_check_that_knows_no_former_root_rules_none_out(rig):
