@@ -39,6 +39,7 @@ SLOWEST = 256 << 10  # bytes per second that a large body needs
 # A refused body is skipped up to these limits, so that its sender can read the error (Go skips as many bytes).
 LINGER_BYTES = 256 << 10
 LINGER_SECONDS = 2.0
+SIGN_TIMEOUT = 12.0  # seconds in which the machine of a client must acknowledge a sign of life
 GROUP = 64  # requests that take their steps together
 _SLICES_AT_ONCE = 32  # of one answer, in one turn of the event loop
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -54,7 +55,14 @@ class SlowBody(CaserverError):
 class Front:
     """The shared part of all connections of a server."""
 
-    def __init__(self, begin: Callable[[Connection, Request], Steps], *, clock: Clock, idle_seconds: float) -> None:
+    def __init__(
+        self,
+        begin: Callable[[Connection, Request], Steps],
+        *,
+        clock: Clock,
+        idle_seconds: float,
+        sign_timeout: float = SIGN_TIMEOUT,
+    ) -> None:
         """``begin`` answers a request, now or later, with ``Connection.answer``.
 
         ``idle_seconds`` is how long a client may take to send the head of a request, or to read an answer.
@@ -62,6 +70,7 @@ class Front:
         self.begin = begin
         self.clock = clock
         self.idle_seconds = idle_seconds
+        self.sign_timeout = sign_timeout
         self.piece = memoryview(bytearray(PIECE))  # read buffer; its bytes are copied at once
         self.connections: set[Connection] = set()
         self.unauthenticated = SlowReaders()
@@ -128,6 +137,7 @@ class Connection(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self._incoming = Incoming()
         self._is_blocked = False  # the current request waits for a change
+        self._ack_timeout = 0.0  # seconds, as set in the socket
         self._is_full = False  # reading is paused
         self._arrival: asyncio.Future[None] | None = None  # the handler waits for more
         self._is_paused = False  # an answer has not left yet
@@ -197,7 +207,21 @@ class Connection(asyncio.BufferedProtocol):
             if self._timer is not None and not self._since:  # it would wake the server in vain
                 self._timer.cancel()
                 self._timer = None
+            self._set_ack_timeout(self.front.sign_timeout)
             self.transport.write(data)
+
+    def _set_ack_timeout(self, seconds: float) -> None:
+        """Let the kernel end the connection if sent bytes are not acknowledged in time; 0 is its default of 15 minutes.
+
+        A machine that vanishes sends no FIN, so it would count as connected. Answers need the default, because the kernel
+        applies the timeout to a slow reader, too.
+        """
+        if seconds == self._ack_timeout:
+            return
+        self._ack_timeout = seconds
+        if (raw := self.transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # a Unix socket, or a closed one
+                raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(seconds * 1000))
 
     def _advance(self) -> None:
         """Pass the waiting bytes on: to the next request, or to the handler that reads a body."""
@@ -302,6 +326,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def answer(self, data: bytes, *, is_last: bool) -> None:
         """Send a whole answer, and continue with the next request."""
+        self._set_ack_timeout(0)
         self.transport.write(data)
         self._end(is_last=is_last)
 
@@ -309,6 +334,7 @@ class Connection(asyncio.BufferedProtocol):
         """Send a long answer as fast as the client reads it, and then continue with the next request."""
         self._outgoing = Outgoing(Unsent(body, owner, self._abort), readers, is_last=is_last)
         self._is_blocked = False
+        self._set_ack_timeout(0)
         self.transport.write(head)
         self._send_slices()
 
