@@ -33,6 +33,7 @@ class Effect(Struct, frozen=True):
     unchecked: bool = False
     is_pending: bool = False  # a newer identity is on its way to them
     verified: bool = False
+    port_closed: bool = False
 
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:

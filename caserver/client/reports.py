@@ -123,6 +123,7 @@ class Reporter:
         self._ready_since, self._retry_at = inf, -inf  # monotonic
         self._call_at = inf  # monotonic; the probable time of the next report
         self._has_failed = self._is_ending = self._closed = False
+        self._shuts_down = False
         self._has_started = False  # the thread; older servers need none
         servers.expect(lambda: max(0.0, self._call_at - self._clock.monotonic()))
 
@@ -185,9 +186,13 @@ class Reporter:
                 self._verdicts[service] = trial_id, verdict
                 self._changed.notify_all()
 
-    def finish(self, timeout: float) -> None:
-        """Send the last report, with one attempt. Wait for it for ``timeout`` seconds at most."""
+    def finish(self, timeout: float, *, shuts_down: bool = False) -> None:
+        """Send the last report, with one attempt. Wait for it for ``timeout`` seconds at most.
+
+        ``shuts_down``: the machine ends with all its programs. The server may be one of them, so the others are tried, too.
+        """
         with self._changed:
+            self._shuts_down = shuts_down
             self._is_ending = True
             self._changed.notify_all()
             self._changed.wait_for(lambda: self._closed or not self._has_started, timeout)
@@ -252,16 +257,17 @@ class Reporter:
     def _send(self, states: Mapping[str, _State], *, is_last: bool) -> None:
         now = self._clock.monotonic()
         services = tuple(_written(*each, now) for each in states.items())
+        shuts_down = is_last and self._shuts_down
         try:
             self._servers.log_in()
             caller = self._servers.caller
             with self._changed:
                 informed = {sent.header for sent in self._sent.values() if sent.caller == caller}
             configured = None if informed else self._configured
-            report = Report(self.name, services, is_last, self._is_transient, self.run, configured)
+            report = Report(self.name, services, is_last, self._is_transient, self.run, configured, shuts_down)
             # The blocking query finds out whether the server is gone. Leaving it here would also end an order.
             answer = self._servers.call(
-                "PUT", self._path, body=msgspec.json.encode(report), timeout=_TIMEOUT, may_move=False
+                "PUT", self._path, body=msgspec.json.encode(report), timeout=_TIMEOUT, may_move=shuts_down
             )
         except Exception as exc:  # noqa: BLE001 - none may end the reports
             self._failed([*states], exc)
@@ -374,6 +380,7 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         serves_bundle=effect.serves_bundle,
         unchecked=effect.unchecked,
         verified=effect.verified,
+        port_closed=effect.port_closed,
         trial=state.verdict[0] if state.verdict else None,
         verdict=state.verdict[1] if state.verdict else "",
     )

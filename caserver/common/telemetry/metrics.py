@@ -210,8 +210,8 @@ WORKLOAD_LIFETIME = _gauge(
 WORKLOAD_PROBLEM = _gauge(
     "caserver.workload.problem",
     "The value is 1 if the leaf of the service is unusable, if the last attempt to fetch or write something for the "
-    "service failed, or if the workload agent reports a failure to the servers. The log of the workload agent has the "
-    "cause.",
+    "service failed, or if the workload agent reports a failure or a closed port to the servers. The log of the "
+    "workload agent has the cause.",
     "service",
 )
 WORKLOAD_COMMANDS = _gauge(

@@ -5,6 +5,8 @@ It reads the program's roots from the CA names in the request for a client certi
 and Go send. For other programs, it tries the present leaf, a forged leaf, and a leaf of a withdrawn root; that works only if
 the program admits its own service.
 
+A port that stays closed is no obstacle: its program accepts nobody, and will read the present files when it starts.
+
 With ``-once``, a program that does not run is accepted, the command is repeated once, and no program is restarted twice.
 """
 
@@ -66,7 +68,7 @@ class _Sight(Struct, frozen=True):
     has_roots: bool | None = None  # None if the program does not show them
     error: str = ""
     is_proof: bool = False  # the look would have found a withdrawn root
-    failure: Obstacle = Obstacle.CHECK_FAILED  # without a handshake
+    failure: Obstacle | None = Obstacle.CHECK_FAILED  # without a handshake; None if the port is closed
 
 
 class Check:
@@ -99,6 +101,7 @@ class Check:
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
+        self.is_closed = False  # the port; ``chain`` and ``roots`` are then those with which the program would start
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else ():
             self._remember(each)
@@ -176,9 +179,13 @@ class Check:
             await wait_at_most(self._clock, pause, self._changed.wait())
 
     def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
-        roots, before = frozenset(given.bundle.roots), self.obstacle
-        self.chain = seen.chain or self.chain
-        if is_loaded:
+        roots = frozenset(given.bundle.roots)
+        before = self.obstacle, self.is_closed
+        if self.is_closed:  # no program has shown them
+            self.chain = self.roots = None
+        self.is_closed = seen.failure is None
+        self.chain = given.leaf.chain if self.is_closed else seen.chain or self.chain
+        if is_loaded or self.is_closed:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
             self.rules_out_former = self.shows_roots and seen.is_proof
         elif seen.chain:
@@ -191,7 +198,7 @@ class Check:
         else:
             self.obstacle = seen.failure
         self._on_change()
-        if self.obstacle != before:
+        if (self.obstacle, self.is_closed) != before:
             self._log_change(given, seen)
 
     def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
@@ -207,10 +214,10 @@ class Check:
 
     def _log_change(self, given: Given, seen: _Sight) -> None:
         log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._workload.check or ("", "")))
-        if self.obstacle is None:
-            log.info("the program has its identity again")
-        elif not seen.chain:
+        if not seen.chain:
             log.warning("cannot check the program", error=seen.error)
+        elif self.obstacle is None:
+            log.info("the program has its identity again")
         else:
             part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
             log.warning("the program has not loaded its identity", outdated=part)
@@ -235,6 +242,8 @@ class Check:
         roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
         try:
             first = self._probe.shake(name, leaf.chain_pem, leaf.key)
+            if isinstance(first.error, ConnectionRefusedError):
+                return _Sight(error=str(first.error), failure=None)
             if not first.chain:
                 return _Sight(error=str(first.error or "it shows no certificate"))
             chain = _served_chain(first, leaf, roots)

@@ -51,6 +51,7 @@ class _Uses:
     obstacles: list[Obstacle | None] = field(default_factory=list)
     confirmed: bool = True
     unchecked: bool = False
+    port_closed: bool = False
 
 
 def _is_loading(history: History, uses: _Uses, progress: Progress | None) -> bool:
@@ -99,8 +100,9 @@ class Effects:
         self._changed.set()
 
     def has_failed(self, service: str) -> bool:
-        """Return whether something on this host keeps the newest identity from a service."""
-        return is_failure(self._effects.get(service, Effect()).obstacle)
+        """Return whether something on this host keeps the newest identity from a service, or its checked port is closed."""
+        effect = self._effects.get(service, Effect())
+        return is_failure(effect.obstacle) or effect.port_closed
 
     def verdict(self, service: str, trial: Trial) -> Verdict:
         """Return whether the program of a service would accept the chains of a trial. Another thread calls this."""
@@ -174,6 +176,7 @@ class Effects:
             verified=bool(roots) and not is_failure(obstacle) and self._is_verified(workload, streams),
             confirmed=uses.confirmed,
             unchecked=uses.unchecked,
+            port_closed=uses.port_closed and not is_failure(obstacle),
             obstacle=obstacle,
             restart_at=restart_at if obstacle == Obstacle.RESTART_DUE else None,
             serves_bundle=workload.bundle_endpoint is not None,
@@ -204,8 +207,9 @@ class Effects:
 
         A program that has only been sent its roots may have loaded nothing, and still accept the thief.
         """
-        if workload in self._checks and self._checks[workload][0].rules_out_former:
-            return True
+        check = self._checks[workload][0] if workload in self._checks else None
+        if check is not None and (check.rules_out_former or check.is_closed):
+            return check.rules_out_former
         if workload.directory is not None or not all(stream.acknowledges for stream in streams):
             return False
         parts = {part for stream in streams for service, part in stream.uses if service == workload.service}
@@ -257,6 +261,10 @@ class Effects:
         uses.chains.append(check.chain)
         uses.bundles.append(check.roots)
         uses.obstacles.append(check.obstacle)
+        if check.is_closed:
+            uses.port_closed = True
+            uses.confirmed = False
+            uses.unchecked = True
 
     def _keep_checks(self, workloads: Sequence[Workload]) -> None:
         """Run a check for each of these services that wants one. Other settings need another check."""

@@ -65,6 +65,7 @@ from caserver.host.workload.join_attempts import (
     note_return,
 )
 from caserver.host.workload.log_setup import configure_logs
+from caserver.host.workload.machines import departure
 from caserver.host.workload.restart import recall, recall_in_time, remember
 from caserver.host.workload.settings import Settings, Workload
 from caserver.host.workload.sockets import Sockets
@@ -79,7 +80,7 @@ if TYPE_CHECKING:
 EXIT_FAILED = 1
 READY_WITHIN = 30.0  # seconds after which other units may start although a service has no leaf yet
 ONCE_WITHIN = 60.0  # seconds in which ``once`` must get all certificates
-_LEAVE_WITHIN = 3.0  # seconds that an ephemeral agent or ``once`` waits for the servers at its end
+_LEAVE_WITHIN = 3.0  # seconds that the agent waits for each request at its end
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -285,25 +286,27 @@ class Agent:
         await self._workers.run(self._reporter.finish, _LEAVE_WITHIN)
 
     async def _leave(self) -> None:
-        """Tell the servers that the services of an ephemeral agent or machine have ended."""
-        settings, host = self._settings, self._settings.access.credentials
-        request = "PUT", f"/v1/connect/ca/release?{urlencode({'holder': settings.holder})}"
-        is_ending = settings.ephemeral
-        if isinstance(host, JoinedHost) and host.departs:
-            from caserver.host.workload.machines import departure  # noqa: PLC0415 - few hosts need it
+        """Tell the servers if the services end together with the agent: the machine shuts down, or a sidecar ends."""
+        if self._settings.ephemeral:
+            await self._release("PUT", f"/v1/connect/ca/release?{urlencode({'holder': self._settings.holder})}")
+            return
+        host = self._settings.access.credentials
+        departs = isinstance(host, JoinedHost) and host.departs
+        if await self._workers.run(partial(departure.is_shutting_down, self._environ, is_ephemeral=departs)):
+            await self._workers.run(partial(self._reporter.finish, _LEAVE_WITHIN, shuts_down=True))
+            if departs:
+                await self._release("POST", departure.PATH)
 
-            request, is_ending = (
-                ("POST", departure.PATH),
-                await self._workers.run(departure.is_shutting_down, self._environ),
-            )
-        if not (is_ending and self._feed and self._access):
+    async def _release(self, method: str, path: str) -> None:
+        """End the feed, and send the request by which an ephemeral agent or machine gives up its leaves."""
+        if not (self._feed and self._access):
             return
         self._feed.close()  # it must get no further leaf
         former, runtime = self._ca, self._machine.runtime
-        self._ca = servers_of(settings.access, self._access[1], self._authorities, None, runtime)
+        self._ca = servers_of(self._settings.access, self._access[1], self._authorities, None, runtime)
         self._ca.check = former.check
         try:
-            await within(self._clock, _LEAVE_WITHIN, self._workers.run(self._ca.call, *request))
+            await within(self._clock, _LEAVE_WITHIN, self._workers.run(self._ca.call, method, path))
         except (ClientError, TimeoutError) as exc:
             _log.warning("this agent stays a holder until its leaves expire", error=str(exc) or "no answer in time")
         finally:

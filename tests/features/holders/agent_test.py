@@ -24,6 +24,7 @@ from tests.testkit.doubles.fakes import ManualClock
 class Rig:
     def __init__(self, ca, address):
         self.ca, self.address, self.ran, self.problem = ca, address, [], ""
+        self.environ = {}
 
     async def execute(self, command):
         self.ran.append(command)
@@ -32,7 +33,7 @@ class Rig:
     def made(self, workloads, **flags):
         settings = read_settings([], client=ClientSettings(self.address), workloads=workloads, flags=flags)
         machine = Machine(Runtime(self.ca.clock), execute=self.execute, configure_logs=lambda _: None)
-        return Agent(lambda: settings, {}, machine), settings
+        return Agent(lambda: settings, self.environ, machine), settings
 
     @asynccontextmanager
     async def running(self, **workloads):
@@ -177,3 +178,20 @@ async def test_a_reload_that_only_removes_a_service_reports_the_new_list(rig, tm
     await running
 
     assert [report.configured for report in rig.ca.reports if report.configured] == [("web", "db"), ("web",)]
+
+
+@pytest.mark.parametrize(
+    ("has_systemd", "state", "expected"),
+    [(True, "stopping", True), (True, "running", False), (False, "stopping", False)],
+)
+async def test_only_a_shutdown_under_systemd_gets_a_last_report(
+    rig, tmp_path, monkeypatch, has_systemd, state, expected
+):
+    (tmp_path / "systemctl").write_text(f"#!/bin/sh\necho {state}\n")
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    rig.environ = {"INVOCATION_ID": "1"} if has_systemd else {}
+    async with rig.running(web=files(tmp_path / "web")):
+        await rig.reported(confirmed=True)
+
+    assert (rig.ca.reports[-1].is_last, rig.ca.reports[-1].shuts_down) == (expected, expected)

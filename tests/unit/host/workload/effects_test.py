@@ -49,6 +49,7 @@ class Rig:
         self.fails = self.ignores = self.is_down = False
         self.leaf = self.bundle = None  # of the program
         self.names_roots = True
+        self.error = ConnectionRefusedError("refused")  # while it is down
         self.names = {}
 
     async def _execute(self, command):
@@ -64,7 +65,7 @@ class Rig:
 
     def shake(self, *_, **__):
         if self.is_down or self.leaf is None:
-            return Handshake(error=ConnectionRefusedError("refused"))
+            return Handshake(error=self.error)
         names = b"".join(x509.load_der_x509_certificate(each).subject.public_bytes() for each in self.bundle.roots)
         return Handshake(self.leaf.chain_pem, names if self.names_roots else b"")
 
@@ -286,6 +287,7 @@ async def test_a_single_run_finds_a_program_that_loads_nothing_but_needs_no_runn
         rig.effect = (await looking)["web"]
         roots, path, _, obstacle = await rig.after(0)
     assert (roots, path, obstacle) == expected
+    assert rig.effect.port_closed == (trouble == "is_down")
 
 
 async def test_a_single_run_also_checks_a_program_that_has_only_exec_roots(rig):
@@ -316,16 +318,49 @@ async def test_check_takes_a_pending_restart_for_no_failure(rig):
 async def test_check_confirms_files_without_a_command_if_the_program_shows_its_roots(rig, names_roots):
     rig.names_roots = names_roots
     async with rig.agent(check=CHECK):
-        assert await rig.after(0) == ("", "", False, Obstacle.CHECK_FAILED)
+        assert await rig.after(0) == ("A", "A", False, None)
         assert await rig.after(3, rig.load) == ("A", "A", names_roots, None)
 
 
-async def test_check_finds_a_program_that_stops_later_but_not_a_short_restart(rig):
+async def test_check_finds_a_program_that_hangs_later_but_not_a_short_restart(rig):
+    rig.error = TimeoutError()
     async with rig.agent(command=RELOAD, check=CHECK):
         for seconds, is_down, obstacle in ((24, True, None), (20, False, None), (40, True, Obstacle.CHECK_FAILED)):
             rig.is_down = is_down
             assert await rig.after(seconds) == ("A", "A", True, obstacle)
     assert len(rig.ran) == 1
+
+
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [
+        (Rig.load, ("B", "B", True, None)),
+        (lambda _: None, ("", "A", True, Obstacle.NOT_LOADED)),
+        (lambda rig: vars(rig).update(leaf=None, error=TimeoutError()), ("", "", True, Obstacle.CHECK_FAILED)),
+    ],
+)
+async def test_a_closed_port_is_no_obstacle_and_a_program_that_starts_is_checked(rig, start, expected):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        rig.is_down = rig.ignores = True
+        assert await rig.after(GRACE - 1, rig.rotate) == ("A", "A", True, None)  # it may only restart
+        assert await rig.after(2) == ("AB", "BA", False, None)
+        for change in (rig.host.shorten, rig.host.renew, rig.host.shorten, rig.host.withdraw):
+            await rig.after(GRACE + 1, change)
+        assert await rig.after(0) == ("B", "B", False, None)
+        assert (rig.effect.port_closed, rig.effect.unchecked, rig.effect.verified) == (True, True, False)
+        assert rig.effects.has_failed("web")
+        rig.is_down = False
+        start(rig)
+        assert await rig.after(3) == expected
+        assert (rig.effect.port_closed, rig.effect.verified) == (False, start is Rig.load)
+
+
+async def test_a_failed_command_blocks_although_the_port_is_closed(rig):
+    rig.is_down = True
+    async with rig.agent(command=RELOAD, check=CHECK):
+        rig.fails = True
+        assert await rig.after(60, rig.rotate) == ("A", "A", False, Obstacle.COMMAND_FAILED)
+        assert not rig.effect.port_closed
 
 
 class Verifier:
@@ -354,7 +389,8 @@ async def test_a_program_that_ends_during_a_look_has_refused_nothing(rig):
         await rig.after(10, rig.rotate, rig.host.shorten)
         assert await rig.after(20, rig.host.withdraw) == ("AB", "B", True, Obstacle.NOT_LOADED)
         program.dies = True
-        assert await rig.after(30) == ("AB", "B", True, Obstacle.CHECK_FAILED)
+        assert await rig.after(30) == ("B", "B", False, None)
+        assert (rig.effect.port_closed, rig.effect.verified) == (True, False)
 
 
 async def test_a_restart_of_the_agent_does_not_repair_a_program_at_a_socket(rig):
