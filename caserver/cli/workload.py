@@ -22,6 +22,18 @@ EXEC_FLAGS = (
         kind=Kind.COMMAND,
     ),
     Flag(
+        "exec-spread",
+        "Longest time that -exec waits, such as 3m, so that replicas do not restart together. The default is 0s.",
+        key="exec_spread",
+        kind=Kind.DURATION,
+    ),
+    Flag(
+        "exec-offset",
+        "Time of this host within -exec-spread, such as 1m. Give each replica its own. The default is random.",
+        key="exec_offset",
+        kind=Kind.DURATION,
+    ),
+    Flag(
         "exec-roots",
         "Command to run in place of -exec when the roots change, for a program that reads them only at its start.",
         key="exec_roots",
@@ -29,7 +41,7 @@ EXEC_FLAGS = (
     ),
     Flag(
         "exec-roots-spread",
-        "Longest time that -exec-roots waits, such as 3m. The default is 0s.",
+        "Longest time that -exec-roots waits, such as 3m. The default is that of -exec-spread.",
         key="exec_roots_spread",
         kind=Kind.DURATION,
     ),

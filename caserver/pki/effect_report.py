@@ -49,7 +49,7 @@ class Obstacle(StrEnum):
     CHECK_FAILED = "CheckFailed"  # ``check`` gets no handshake
     WRONG_CLOCK = "WrongClock"  # the newest leaf is invalid by the clock of the host
     NO_LEAF = "NoLeaf"  # the order of a new leaf fails
-    RESTART_DUE = "RestartDue"  # ``exec_roots`` waits for its time; this is no failure
+    RESTART_DUE = "RestartDue"  # a command waits for its turn; this is no failure
     LOADING = "Loading"  # a command or a client is slow; this is no failure yet
 
 

@@ -147,7 +147,7 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         server = await serve(at_socket, ServedSocket(UnixSocket(machine.files("workload.sock")), of_everyone(service)))
         await asyncio.to_thread(start, machine)
         sources = {"clock": HurriedClock(), "workers": DetachedWorkers(), "files": [machine.directory / "checked"]}
-        started = partial(Check, workload, Probe(address), repeat=lambda _: None, on_change=changed.set, **sources)
+        started = partial(Check, workload, Probe(address), repeat=lambda *_: None, on_change=changed.set, **sources)
         task = asyncio.create_task((check := started()).run())
         try:
             await verdict(before, None)

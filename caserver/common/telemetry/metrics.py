@@ -216,8 +216,8 @@ WORKLOAD_PROBLEM = _gauge(
 )
 WORKLOAD_COMMANDS = _gauge(
     "caserver.workload.commands",
-    "The number of exec and exec_roots commands that have not succeeded since the files changed. An exec_roots "
-    "command counts only after exec_roots_spread has passed.",
+    "The number of exec and exec_roots commands that have not succeeded since the files changed. A command "
+    "with a spread counts only from its turn on.",
 )
 
 SIGNER_WAITING = _gauge(

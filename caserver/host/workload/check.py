@@ -79,14 +79,14 @@ class Check:
         workload: Workload,
         probe: Prober,
         *,
-        repeat: Callable[[tuple[str, ...]], object],
+        repeat: Callable[[tuple[str, ...], Chain | None], object],
         on_change: Callable[[], object],
         clock: Clock,
         workers: Workers,
         files: Sequence[Path],
         before: Check | None = None,
     ) -> None:
-        """``repeat`` runs one of the commands of the workload again.
+        """``repeat`` runs one of the commands of the workload again; it also gets the chain that the program shows.
 
         ``files`` keep the former identities. So does ``before``, the check of this service under the former settings.
         """
@@ -208,9 +208,13 @@ class Check:
         self._repeat_at = now + self._reloads.next()
         if has_roots is False and workload.roots_command and self._restarts < _RESTARTS_MAX:
             self._restarts += 1
-            self._repeat(workload.roots_command)
+            self._repeat(workload.roots_command, self.chain)
         elif workload.command and not (has_leaf and workload.roots_command):
-            self._repeat(workload.command)
+            if workload.spread:  # it restarts the program, and endless waits for its turn would hide the failure
+                if self._restarts >= _RESTARTS_MAX:
+                    return
+                self._restarts += 1
+            self._repeat(workload.command, self.chain)
 
     def _log_change(self, given: Given, seen: _Sight) -> None:
         log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._workload.check or ("", "")))

@@ -40,6 +40,7 @@ class _Reload:
     command: Command
     service: str
     at: float  # monotonic; the earliest time
+    turn: float  # monotonic; of this host within the spread, or minus infinity
     done: Callable[[], None]
     has_failed: bool = False
 
@@ -77,14 +78,16 @@ class Commands:
         self._tried: dict[Command, Backoff] = {}  # those that run or have failed
         self._free: dict[Command, float] = {}  # monotonic; when a command may run again
         self._added = asyncio.Event()
-        self.restarted_once: set[Command] = set()  # the restarts that ``run_once`` has run
+        self.restarted_once: set[Command] = (
+            set()
+        )  # the restarts, and the commands with a turn, that ``run_once`` has run
 
     @property
     def waiting(self) -> tuple[Command, ...]:
-        """The commands that have not succeeded yet, without restarts that wait for their time."""
+        """The commands that have not succeeded yet, without those that wait for their turn."""
         now = self._clock.monotonic()
         restarts = [each.command for each in self._restarts.values() if each.at <= now or each.command in self._tried]
-        return tuple(dict.fromkeys(restarts + [each.command for each in self._reloads]))
+        return tuple(dict.fromkeys(restarts + [command for command, turn in self._turns().items() if turn <= now]))
 
     def progress(self) -> dict[str, Progress]:
         """Return the services that wait for a command."""
@@ -92,9 +95,18 @@ class Commands:
             service: Progress(self._busy_since, each.has_failed, None if each.at == math.inf else each.at)
             for service, each in self._restarts.items()
         }
-        for each in self._reloads:
-            found.setdefault(each.service, Progress(self._busy_since)).has_failed |= each.has_failed
+        turns = {command: turn for command, turn in self._turns().items() if turn > -math.inf}
+        for reload in self._reloads:
+            own = Progress(self._busy_since, restart_at=turns.get(reload.command))
+            found.setdefault(reload.service, own).has_failed |= reload.has_failed
         return found
+
+    def _turns(self) -> dict[Command, float]:
+        """Return the earliest turn of each reload. No later change, and no other service, may delay it until a leaf expires."""
+        turns: dict[Command, float] = {}
+        for reload in self._reloads:
+            turns[reload.command] = min(reload.turn, turns.get(reload.command, math.inf))
+        return turns
 
     def keep(self, commands: Collection[Command]) -> None:
         """Drop the commands that the settings do not have any more."""
@@ -102,13 +114,23 @@ class Commands:
         self._restarts = {service: each for service, each in self._restarts.items() if each.command in commands}
         self._tried = {each: backoff for each, backoff in self._tried.items() if each in commands}
 
-    def add(self, command: Command, done: Callable[[], None], *, service: str = "", delay: float = 0.0) -> None:
-        """Run a command when the latest ``delay`` of each service is over, and call ``done`` when it has succeeded."""
+    def add(
+        self, command: Command, done: Callable[[], None], *, service: str = "", delay: float = 0.0, turn_in: float = 0.0
+    ) -> None:
+        """Run a command when the latest ``delay`` of each service is over, and call ``done`` when it has succeeded.
+
+        It also waits ``turn_in`` seconds for the turn of this host, unless an earlier turn is planned.
+        """
+        turn = self._clock.monotonic() + turn_in if turn_in else -math.inf
+        if turn_in and turn + 1 < self._turns().get(command, math.inf):
+            _log.info(
+                "command waits for its turn", service=service, command=shlex.join(command), run_after=round(turn_in)
+            )
         at = self._clock.monotonic() + delay
         for each in self._reloads:
             if each.command == command and (each.service == service or command in self._tried):
                 each.at = at
-        self._reloads.append(_Reload(command, service, at, done))
+        self._reloads.append(_Reload(command, service, at, turn, done))
         self._added.set()
         self._on_change()
 
@@ -135,6 +157,8 @@ class Commands:
         failed: list[Command] = []
         while command := await self._next(without=failed):
             self.restarted_once |= {each.command for each in self._restarts.values() if each.command == command}
+            if self._turns().get(command, -math.inf) > -math.inf:
+                self.restarted_once.add(command)
             if not await self.run_one(command):
                 failed.append(command)
         return not failed
@@ -143,9 +167,10 @@ class Commands:
         """Wait until a command is due, and prefer a restart; None if no command is left."""
         while True:
             self._added.clear()
-            now, reloads = self._clock.monotonic(), dict[Command, float]()
+            now = self._clock.monotonic()
+            reloads = self._turns()
             for reload in self._reloads:
-                reloads[reload.command] = max(reload.at, reloads.get(reload.command, now))
+                reloads[reload.command] = max(reload.at, reloads[reload.command])
             wanted = [*((each.command, each.at) for each in self._restarts.values()), *reloads.items()]
             due = [(each, max(at, now, self._free.get(each, now))) for each, at in wanted if each not in without]
             if not due:

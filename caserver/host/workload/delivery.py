@@ -1,14 +1,13 @@
 """Bring new identities to the services: write their files, and run their commands afterwards.
 
-While ``exec_roots`` waits or fails, a new leaf gets ``exec`` at once. For the first files in a directory, ``exec_roots`` runs
-without the spread. A pending command survives a restart of the agent.
+While ``exec_roots`` waits or fails, a new leaf still gets ``exec``. For the first files in a directory, the commands run
+without their spread. A pending command survives a restart of the agent.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import zlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from math import inf
@@ -41,6 +40,7 @@ from caserver.host.workload.files import (
     written_version,
 )
 from caserver.host.workload.settings import Workload
+from caserver.host.workload.turns import until_exec, until_exec_roots
 
 CHECK = 5.0  # seconds between two comparisons of the files with the identities
 HANGS_AFTER = 10.0  # seconds
@@ -137,18 +137,19 @@ class Delivery:
         """Return what the files had when the commands of a service last succeeded."""
         return self._loaded.get(workload.service, Content())
 
-    def repeat(self, workload: Workload, command: Command) -> None:
-        """Run a command of a service again, because its program has not loaded the files. A restart keeps its time."""
+    def repeat(self, workload: Workload, command: Command, served: Chain | None) -> None:
+        """Run a command of a service again in its turn, because its program has not loaded the files, and shows ``served``."""
         if workload.service in self._commands.progress():  # newer files have just ordered one
             return
         if command in self._commands.restarted_once:  # a single run would wait for a second whole spread
             return
+        now = self._clock.now().timestamp()
         if command == workload.roots_command:
-            own = fingerprint(b"".join(self.written(workload).chain or ()))  # differs between hosts
-            wait = _until_restart(workload, own, self._clock.now().timestamp())
+            wait = until_exec_roots(workload, b"".join(self.written(workload).chain or ()), now)
             self._commands.restart(command, lambda: None, service=workload.service, change="not loaded", delay=wait)
         else:
-            self._commands.add(command, lambda: None, service=workload.service)
+            wait = until_exec(workload, served, self.held(workload).bundle, now)
+            self._commands.add(command, lambda: None, service=workload.service, turn_in=wait)
 
     def seconds_left(self, workload: Workload) -> int:
         """Return for how long the leaf of a service is valid; 0 without one."""
@@ -259,7 +260,7 @@ class Delivery:
             await self._remove_replaced(workload)
             return ""
         try:
-            is_first = before.leaf is None and await self._workers.run(read_files, workload) is None
+            is_first = before.leaf is None and not await self._recall_files(workload, directory)
             version = await self._replace_files(workload, directory, leaf, bundle, foreign, revision)
             written = Held(leaf, bundle, bundle.accepts(leaf), foreign=foreign)
             self._written[workload.service] = Content(leaf.chain, frozenset(bundle.roots))
@@ -271,6 +272,13 @@ class Delivery:
         if is_known:
             _log.warning("files written again", service=workload.service, directory=directory)
         return ""
+
+    async def _recall_files(self, workload: Workload, directory: Path) -> bool:
+        """Return whether there are files of an earlier time. If the program has loaded their leaf, it bounds the spread."""
+        found = await self._workers.run(read_files, workload)
+        if found and workload.spread and is_applied(directory, await self._workers.run(written_version, workload)):
+            self._note_loaded(workload, Content(found[0].chain))
+        return found is not None
 
     async def _replace_files(
         self, workload: Workload, directory: Path, leaf: Leaf, bundle: TrustBundle, foreign: Foreign, revision: str
@@ -299,9 +307,10 @@ class Delivery:
     ) -> None:
         """Order the commands that have not succeeded for a version of the files."""
         before, content, delay = self.held(workload), self.written(workload), self._delay(written)
+        now = self._clock.now().timestamp()
         if change := roots_change(directory) if workload.roots_command else "":
             # The first files usually come before the program starts; a later restart would be needless.
-            wait = 0.0 if is_first else _until_restart(workload, change, self._clock.now().timestamp())
+            wait = 0.0 if is_first else until_exec_roots(workload, os.fsencode(change.partition(" ")[0]), now)
             done = partial(self._succeeded, workload, content, partial(set_applied, directory, version, change))
             self._commands.restart(
                 workload.roots_command, done, service=workload.service, change=change, delay=max(wait, delay)
@@ -315,7 +324,8 @@ class Delivery:
             self._note_loaded(workload, content)
         elif workload.command:
             done = partial(self._succeeded, workload, content, partial(set_applied, directory, version))
-            self._commands.add(workload.command, done, service=workload.service, delay=delay)
+            wait = until_exec(workload, self.loaded(workload).chain, written.bundle, now)
+            self._commands.add(workload.command, done, service=workload.service, delay=delay, turn_in=wait)
 
     def _delay(self, written: Held) -> float:
         """Return the seconds for which a command waits for the next leaf. A second run would come only after a pause."""
@@ -331,17 +341,6 @@ class Delivery:
     def _note_loaded(self, workload: Workload, content: Content) -> None:
         before = self.loaded(workload)
         self._loaded[workload.service] = Content(content.chain or before.chain, content.roots or before.roots)
-
-
-def _until_restart(workload: Workload, change: str, now: float) -> float:
-    """Return the seconds until the offset of this host in the periods of the spread.
-
-    Periods follow the clock. Delays that count from a change would let two hosts meet after two changes.
-    """
-    spread, offset = workload.roots_spread, workload.roots_offset
-    if offset is None:
-        offset = spread * zlib.crc32(os.fsencode(change.partition(" ")[0])) / (1 << 32)
-    return (offset - now) % spread if spread else 0.0
 
 
 def _found(workload: Workload, identities: Identities, error: str) -> Held:

@@ -122,6 +122,13 @@ SERVICE_SETTINGS = (
     Setting("key_mode", "The file permissions of the files that contain the private key.", default="0600"),
     Setting("exec", "A command that runs after the files have changed, usually to reload the program."),
     Setting(
+        "exec_spread",
+        "The longest delay before `exec` runs, up to `1h`, so that [replicas restart in "
+        "turns](workload.md#restart-replicas-in-turns). It also applies to `exec_roots` while `exec_roots_spread` is `0s`.",
+        default=0.0,
+    ),
+    Setting("exec_offset", "Gives this host a fixed turn within `exec_spread`.", otherwise="a random time"),
+    Setting(
         "exec_roots",
         "A command that runs instead of `exec` when the roots have changed. Use it to restart [programs that read "
         "roots only at their start](workload.md#programs-that-read-roots-only-at-their-start).",

@@ -63,6 +63,8 @@ class Workload(Struct, frozen=True):
     bundle_endpoint: tuple[str, int] | None = None  # host and port at which its leaf serves the SPIFFE bundle
     check: tuple[str, int] | None = None  # host and port at which its program shows its leaf
     spiffe_id: str = ""  # if the settings name the service by it; the service then gets no leaf with another ID
+    spread: float = 0.0  # like ``roots_spread``, for ``command``
+    offset: float | None = None
 
     @property
     def own_socket(self) -> UnixSocket | None:
@@ -217,6 +219,8 @@ def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Work
         directory=absolute_path(fields, "directory"),
         key_mode=read_mode(fields, "key_mode") or _KEY_MODE,
         command=command("exec"),
+        spread=read_seconds(fields, "exec_spread", high=_SPREAD_MAX) or _DEFAULTS["exec_spread"],
+        offset=read_seconds(fields, "exec_offset", high=_SPREAD_MAX),
         pkcs12_password_file=absolute_path(fields, "pkcs12_password_file"),
         roots_command=command("exec_roots"),
         roots_spread=read_seconds(fields, "exec_roots_spread", high=_SPREAD_MAX) or _DEFAULTS["exec_roots_spread"],
@@ -224,7 +228,8 @@ def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Work
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
         check=_check_address(fields),
     )
-    _check_spread(workload, fields)
+    _check_spread(fields, "exec", workload.command, workload.spread, workload.offset)
+    _check_spread(fields, "exec_roots", workload.roots_command, workload.roots_spread, workload.roots_offset)
     if workload.user == _UNMAPPED_USER:
         fields.fault(
             "user", f"{_UNMAPPED_USER} (nobody) stands for many users", "let the service run as a user of its own"
@@ -249,12 +254,13 @@ def _service(label: str, fields: Fields) -> tuple[str, str]:
     return label, ""
 
 
-def _check_spread(workload: Workload, fields: Fields) -> None:
-    if workload.roots_spread and not workload.roots_command:
-        fields.fault("exec_roots_spread", "has no meaning without exec_roots", "set exec_roots, too")
-    if workload.roots_offset is not None and workload.roots_offset >= workload.roots_spread:
-        problem = f'"{fields.raw("exec_roots_offset")}" is not below exec_roots_spread'
-        fields.fault("exec_roots_offset", problem, 'for three hosts, use the spread "3m" with "0s", "1m" and "2m"')
+def _check_spread(fields: Fields, key: str, command: tuple[str, ...], spread: float, offset: float | None) -> None:
+    if spread and not command:
+        fields.fault(f"{key}_spread", f"has no meaning without {key}", f"set {key}, too")
+    if offset is not None and offset >= spread:
+        offset_key = f"{key}_offset"
+        problem = f'"{fields.raw(offset_key)}" is not below {key}_spread'
+        fields.fault(offset_key, problem, 'for three hosts, use the spread "3m" with "0s", "1m" and "2m"')
 
 
 def _check_address(fields: Fields) -> tuple[str, int] | None:

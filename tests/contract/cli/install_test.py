@@ -389,8 +389,8 @@ def join_flag(admin, tmp_path_factory):
 
 def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
     command = r"""sh -c 'echo "${HOME} $${x} %{y} \n ä"'"""
-    words = (*WEB, f"-exec={command}", "-exec-roots=true", "-exec-roots-spread=3m")
-    commands = {"exec": command, "exec_roots": "true", "exec_roots_spread": "3m"}
+    words = (*WEB, f"-exec={command}", "-exec-roots=true", "-exec-roots-spread=3m", "-exec-spread=1m")
+    commands = {"exec": command, "exec_spread": "1m", "exec_roots": "true", "exec_roots_spread": "3m"}
     flag, before = join_flag(), system.files()
     system.workload("-dry-run", flag, *words)
     assert system.files() == before
