@@ -403,7 +403,7 @@ def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str,
     if len(config.cluster_secrets) > 1:
         complain(
             f"Warning: the servers accept all {len(config.cluster_secrets)} secrets, also a former or stolen one; when "
-            "they run, follow `caserver operator keyring status` to drop all but the first"
+            "they run, follow `caserver secret` to drop all but the first"
         )
     if _SECRET_FILE.name in parsed.given and "datacenter" not in parsed.given:
         complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
@@ -513,8 +513,8 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
         )
     secret = "sealed cluster secret" if sealing else "cluster secret"
     narrate(parsed, f"Wrote {out}. It holds the {secret} and the management token: keep it safe.\n{beginning}")
-    joining = [] if restores else ["caserver acl join-token create -service=web -out=web.join"]
-    report_servers(parsed, config, written, ["caserver connect ca doctor", *joining], **facts)
+    joining = [] if restores else ["caserver invite -service=web -out=web.join"]
+    report_servers(parsed, config, written, ["caserver doctor", *joining], **facts)
 
 
 COMMANDS = (

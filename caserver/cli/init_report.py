@@ -31,11 +31,12 @@ def report_servers(
     parsed: Parsed, config: AgentConfig, written: Sequence[Path], commands: Sequence[str], **facts: object
 ) -> None:
     """Report the new servers, and how to start them. ``commands`` follow in the admin shell."""
+    commands = [*map(with_short_names, commands)]
     out = Path(parsed.text("out"))
     whole, ports = Path(os.path.realpath(out)), config.ports
     if is_loopback(config.own_address):
         narrate(parsed, "Start the servers:")
-        steps = [f"caserver agent {_config_flag(out, name)} &" for name in config.peers]
+        steps = [f"caserver server {_config_flag(out, name)} &" for name in config.peers]
         starts = [next_command(HERE, f"caserver server {_config_flag(whole, name)}") for name in config.peers]
     else:
         opened = f"{ports.server} and {ports.forward} between the servers, and {ports.https}"
@@ -58,7 +59,7 @@ def report_servers(
         Servers=servers,
         Ports={"HTTPS": ports.https, "HTTP": ports.http, "Server": ports.server, "Forward": ports.forward},
         **facts,
-        Next=[*starts, *(next_command(ADMIN_SHELL, with_short_names(each)) for each in commands)],
+        Next=[*starts, *(next_command(ADMIN_SHELL, command) for command in commands)],
     )
 
 

@@ -32,7 +32,7 @@ audit   {{ file = "${{dir}}/audit.log" }}
 snapshot {{ dir = "${{dir}}/backups" }}
 """
 CONNECT = """\
-# ca_config counts only at the first start. Later, use `caserver connect ca update`.
+# ca_config counts only at the first start. Later, use `caserver config set`.
 connect {{
   enabled = true
   ca_config {{

@@ -314,7 +314,7 @@ def install_server(
             command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
             machine.tell(f"If this server is new to the cluster, run with admin.env: {command}")
             machine.outcome.next.append(next_command(ADMIN_SHELL, with_short_names(command)))
-        machine.tell("When all servers run, check the cluster with: caserver connect ca doctor")
+        machine.tell("When all servers run, check the cluster with: caserver doctor")
         machine.outcome.next.append(next_command(ADMIN_SHELL, "caserver doctor"))
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
         machine.tell(
@@ -448,7 +448,7 @@ def _invitation(machine: Machine, join_file: str) -> tuple[Invitation, str] | No
         path = Path(join_file).absolute()
         return read_invitation(path), str(path)
     if not (machine.dry_run or has_joined(machine.at(STATE)) or machine.at(MACHINE_STRING).exists()):
-        raise UsageError("this host has not joined; give -join-file, from `caserver acl join-token create`")
+        raise UsageError("this host has not joined; give -join-file, from `caserver invite`")
     return None
 
 

@@ -2,7 +2,7 @@
 
 A released spelling prints what its release printed, because scripts parse it. A short name is for people: its messages
 name other commands by their short names, and its lists and errors may look different.
-A name that was always short, such as `init`, is both. It names other commands by their short names only on a terminal.
+A name that was always short, such as `init`, is both. Its messages are translated only on a terminal.
 """
 
 from __future__ import annotations

@@ -236,7 +236,7 @@ def test_further_servers_get_the_settings_of_the_cluster_and_no_token(cluster, c
     assert before.items() < contents(cluster).items()
     assert {each.stat().st_mode & 0o77 for each in cluster.glob("ca4/*")} == {0}
     printed = capsys.readouterr()
-    assert "add-peer ca4 -address='[2001:db8::4]:9300'" in printed.out
+    assert "cluster add ca4 -address='[2001:db8::4]:9300'" in printed.out
     assert printed.err == ""
 
 

@@ -222,14 +222,14 @@ def test_without_a_server_the_error_says_how_to_get_one(capsys: Capture) -> None
     assert "caserver server -dev" in text
 
 
-def test_init_shows_short_names_only_on_a_terminal(tmp_path: Path, capsys: Capture) -> None:
+def test_init_shows_short_names_also_in_a_pipe(tmp_path: Path, capsys: Capture) -> None:
     assert main(["init", f"-out={tmp_path}/piped", "ca1=127.0.0.1"], {}) == 0
     piped = capsys.readouterr().out
     with screen() as terminal, redirect_stdout(terminal.stream):
         assert main(["init", f"-out={tmp_path}/shown", "ca1=127.0.0.1"], {}) == 0
     shown = terminal.seen
 
-    assert "caserver connect ca doctor" in piped
+    assert with_short_names(piped) == piped
     assert "caserver doctor" in shown
     assert with_short_names(shown) == shown
 
