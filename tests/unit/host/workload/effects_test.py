@@ -5,112 +5,27 @@ from __future__ import annotations
 import asyncio
 import shutil
 import ssl
-import time
 from contextlib import asynccontextmanager
 from math import inf
 
 import pytest
-from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.client.client import ClientSettings
 from caserver.client.probe import Handshake
 from caserver.client.spiffe_messages import SECURITY_HEADER, DiscoveryRequest
-from caserver.common.environment import InlineWorkers
-from caserver.host.workload.attestation import Caller, of_everyone
 from caserver.host.workload.check import GRACE
-from caserver.host.workload.commands import Commands
 from caserver.host.workload.delivery import CHECK as CHECK_EVERY
-from caserver.host.workload.delivery import Delivery
-from caserver.host.workload.effects import SLOW, Effects
-from caserver.host.workload.files import read_files
+from caserver.host.workload.effects import SLOW
 from caserver.host.workload.given import given_files
-from caserver.host.workload.process import Newest
 from caserver.host.workload.sds import stream_secrets
 from caserver.host.workload.settings import Workload, read_settings
-from caserver.host.workload.sockets import Sockets
 from caserver.host.workload.spiffe_api import follow, x509_svids
 from caserver.host.workload.streams import RETURNS_WITHIN
 from caserver.pki.certificates import read_all
-from caserver.pki.effect_report import Obstacle, tag_of_root
-from tests.testkit.doubles.fakes import ManualClock, settle
-from tests.testkit.doubles.identities import Host
-
-RELOAD, RESTART, CHECK = ("reload",), ("restart",), ("127.0.0.1", 8443)
-
-
-class Rig:
-    """The parts of an agent around one program. With ``exec_roots``, only a restart lets it read the roots."""
-
-    def __init__(self, directory):
-        self.host, self.clock, self.directory = Host("web"), ManualClock(), directory
-        self.clock.set_wall(time.time() // 600 * 600 - self.clock.now().timestamp())
-        self.ran, self.seconds, self.leaf_in = [], 0, inf
-        self.fails = self.ignores = self.is_down = False
-        self.leaf = self.bundle = None  # of the program
-        self.names_roots = True
-        self.error = ConnectionRefusedError("refused")  # while it is down
-        self.names = {}
-
-    async def _execute(self, command):
-        self.ran.append((round(self.clock.elapsed), *command))
-        await self.clock.sleep(self.seconds)
-        if not (self.fails or self.ignores):
-            self.load(roots=command == RESTART or not self.workload.roots_command)
-        return "exit code 1" if self.fails else ""
-
-    def load(self, *, roots=True):
-        self.leaf, bundle = read_files(self.workload)
-        self.bundle = bundle if roots else self.bundle
-
-    def shake(self, *_, **__):
-        if self.is_down or self.leaf is None:
-            return Handshake(error=self.error)
-        names = b"".join(x509.load_der_x509_certificate(each).subject.public_bytes() for each in self.bundle.roots)
-        return Handshake(self.leaf.chain_pem, names if self.names_roots else b"")
-
-    @asynccontextmanager
-    async def agent(self, *, once=False, state_file=None, **settings):
-        self.workload = Workload("web", **{"directory": self.directory, **settings})
-        changed, sources = asyncio.Event(), {"clock": self.clock, "workers": InlineWorkers()}
-        self.newest = Newest(lambda identities: self.effects.note(identities))  # noqa: PLW0108
-        self.commands = commands = Commands(self.clock, self._execute, changed.set)
-        delivery = Delivery(
-            self.newest, commands, next_leaf_in=lambda _: self.leaf_in, on_change=changed.set, **sources
-        )
-        self.sockets = Sockets(self.newest, lambda: None, changed.set, **sources)
-        self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
-        self.effects.state_file = state_file if self.workload.directory else self.directory / "state"
-        delivery.workloads = (self.workload,)
-        work = [delivery.run(), commands.run()]
-        work += [] if once else [self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))]
-        self.newest.update(self.host.identities)
-        tasks = [*map(asyncio.create_task, work)]
-        await self.after(10)
-        try:
-            yield
-        finally:
-            for each in tasks:
-                each.cancel()
-
-    async def after(self, seconds, *changes):
-        """Return roots, path, confirmation and obstacle. The roots are named A, B and so on."""
-        for change in changes:
-            change()
-        for der in self.host.identities.bundle.roots:
-            self.names.setdefault(tag_of_root(der), "ABC"[len(self.names) % 3])
-        self.newest.update(self.host.identities)
-        await settle()
-        await self.clock.advance(seconds)
-        roots, path = ([self.names[tag] for tag in each] for each in (self.effect.roots, self.effect.path))
-        return "".join(sorted(roots)), "".join(path), self.effect.confirmed, self.effect.obstacle
-
-    def rotate(self):
-        self.host.add_root()
-        self.host.renew()
-
-    def caller(self):
-        return Caller(0, of_everyone("web"), self.newest, self.sockets.streams)
+from caserver.pki.effect_report import Obstacle
+from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.effect_rig import CHECK, RELOAD, RESTART, Rig
 
 
 @pytest.fixture
@@ -181,56 +96,6 @@ async def test_a_pending_restart_keeps_the_former_roots(rig):
     async with rig.agent(command=RELOAD, roots_command=RESTART, roots_spread=600, roots_offset=200):
         assert await rig.after(0) == ("", "BA", True, Obstacle.RESTART_DUE)
         assert await rig.after(171) == ("AB", "BA", True, None)
-
-
-TURN = {"command": RELOAD, "spread": 600, "offset": 200}
-
-
-async def test_exec_waits_for_its_turn_and_no_later_change_moves_that(rig):
-    async with rig.agent(**TURN, check=CHECK):
-        assert await rig.after(100, rig.rotate) == ("A", "A", True, Obstacle.RESTART_DUE)
-        assert rig.effect.restart_at - rig.clock.monotonic() == pytest.approx(90)
-        assert not rig.commands.waiting  # no alert
-        rig.clock.set_wall(-300)
-        assert await rig.after(100, rig.host.shorten) == ("AB", "B", True, None)
-    assert rig.ran == [(0, "reload"), (200, "reload")]
-
-
-@pytest.mark.parametrize(("left", "runs_at"), [(660, [160, 260]), (60, [10, 10]), (-60, [10, 10])])
-async def test_turns_shrink_before_the_loaded_leaf_expires(tmp_path, left, runs_at):
-    for turn_in, expected in zip((300, 500), runs_at, strict=True):
-        rig = Rig(tmp_path / str(turn_in))
-        change_at = rig.host.identities.leaves["web"].not_after - left
-        rig.clock.jump(change_at - 10 - rig.clock.now().timestamp())
-        async with rig.agent(command=RELOAD, spread=600, offset=(change_at + turn_in) % 600):
-            await rig.after(expected, rig.host.renew)
-        assert rig.ran[1][0] - rig.ran[0][0] == expected
-
-
-async def test_exec_does_not_wait_with_a_leaf_whose_root_is_withdrawn(rig):
-    async with rig.agent(**TURN):
-        await rig.after(10, rig.rotate)
-        assert await rig.after(1, rig.host.shorten, rig.host.withdraw) == ("B", "B", True, None)
-
-
-async def test_a_new_agent_waits_only_if_it_knows_the_loaded_leaf(rig):
-    for expected in (None, Obstacle.RESTART_DUE, None):
-        rig.host.renew()
-        async with rig.agent(**TURN):
-            assert rig.effect.obstacle == expected
-
-
-async def test_exec_roots_shares_the_turn_of_exec(rig):
-    async with rig.agent(**TURN, roots_command=RESTART):
-        await rig.after(300, rig.rotate)
-    assert rig.ran == [(0, "restart"), (200, "restart")]
-
-
-async def test_check_repeats_exec_in_its_turn_and_only_a_few_times(rig):
-    async with rig.agent(command=RELOAD, spread=60, offset=20, check=CHECK):
-        rig.ignores = True
-        assert (await rig.after(330, rig.rotate))[3] == Obstacle.NOT_LOADED
-    assert [at for at, _ in rig.ran] == [0, 20, 80, 140, 200]
 
 
 async def test_without_exec_only_a_restart_confirms_a_leaf(rig):
