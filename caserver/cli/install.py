@@ -312,7 +312,7 @@ def install_server(
         is_ready = wait(_as_installed(machine, config))
         if config.join_existing:
             command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
-            machine.tell(f"If this server is new to the cluster, run with admin.env: {command}")
+            machine.tell(f"If this server is new to the cluster, run with admin.env: {with_short_names(command)}")
             machine.outcome.next.append(next_command(ADMIN_SHELL, with_short_names(command)))
         machine.tell("When all servers run, check the cluster with: caserver doctor")
         machine.outcome.next.append(next_command(ADMIN_SHELL, "caserver doctor"))

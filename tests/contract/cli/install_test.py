@@ -538,4 +538,4 @@ def test_a_further_server_is_installed_to_join_even_beside_old_backups(system, f
     system.server(folder.parent / "ca2")
 
     assert read(system.root / AGENT).values["join_existing"] is True
-    assert "add-peer ca2 -address=192.0.2.2:8300" in capsys.readouterr().out
+    assert "cluster add ca2 -address=192.0.2.2:8300" in capsys.readouterr().out
