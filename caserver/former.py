@@ -55,6 +55,7 @@ MODULES = {
 }
 
 _LEVELS = "server.state.stored.level_numbers."
+_IDENTITY = "server.holders.identity."
 _SEALED = "server.state.stored.sealed."
 
 # Former path -> former name in that module -> present path and name.
@@ -102,6 +103,10 @@ NAMES = {
     "state.configuration": _moved("", _SEALED, "secret_purpose"),
     "state.federation": _moved("", _LEVELS, "FEDERATION_LEVEL"),
     "state.grants": _moved("", "server.state.machine.claims.", "NO_GRANTS"),
+    **dict.fromkeys(("state.holders", "server.state.views.holders"), _moved("", _IDENTITY, "holder_of")),
+    **dict.fromkeys(
+        ("state.receipt", "server.state.views.receipt"), _moved("", _IDENTITY, "ledger_name read_ledger_name")
+    ),
     "state.hosts": {
         **_moved("", _LEVELS, "NAMES_LEVEL"),
         **_moved("", "server.state.machine.join_groups.", "member_of open_join_tokens same_group"),

@@ -30,7 +30,7 @@ from caserver.server.api.options import Options
 from caserver.server.api.shared_waits import SharedWaits
 from caserver.server.api.signs import Signs
 from caserver.server.config.agent_config import AgentConfig
-from caserver.server.holders.census import holder_of
+from caserver.server.holders.identity import holder_of
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory

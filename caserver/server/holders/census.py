@@ -7,7 +7,6 @@ them, so a stand-in replaces a report that the servers have lost. ``evidence`` j
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
@@ -21,14 +20,13 @@ from msgspec.structs import replace
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
+from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
+from caserver.server.holders.identity import Holder, Kind, read_holder, read_ledger_name
 from caserver.server.holders.pods import PodReceipt, named_signers
-from caserver.server.holders.receipt import Receipt, read_ledger_name
+from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, LostReport, Reported
 from caserver.server.state.machine.ledger import hour_is_over
-from caserver.server.state.machine.removals import barred_in, bars_of, removals_of
-from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
-from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, NAMES_LEVEL
-from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, parts_of
+from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.server.state.views.contacts import is_shared, machines, successors
 from caserver.server.state.views.hosts import host_title
@@ -42,42 +40,14 @@ AFTER_RESTORE = (
     "whose token the backup lacks, is cut off and keeps the old roots"
 )
 
-# Auth method and subject. The address of a caller on a Unix socket is "user UID".
-_LOGIN = re.compile(r"login ([^/]+)/(.*) (?:on \S+|at (?:user )?\S+(?: of \S+)?)", re.DOTALL)
-
-_Key = tuple[str, str]  # service and holder
-
-
-def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name: str = "") -> str:
-    """Name a caller. The name outlasts a new login, and the address tells machines apart that share a token or key.
-
-    ``name`` replaces the address of a caller that knows a better one. A host has a name of its own.
-    """
-    place = f"on {name}" if name else f"at {address}"
-    if token is None or token.accessor_id == ANONYMOUS_ID:
-        return f"caller {place}" if name else f"address {address}"
-    if token.auth_method == HOST_METHOD:
-        return f"host {token.subject} at {address}" if level >= NAMES_LEVEL else f"host {token.subject}"
-    if token.auth_method:
-        return f"login {token.auth_method}/{token.subject} {place}"
-    return f"token {token.accessor_id} {place}"
-
-
-def account_of(holder: str) -> str:
-    """Return the host, token or login of a holder, without the address or the name that it can choose."""
-    return " ".join(_caller(holder))
-
-
-def without_name(holder: str) -> str:
-    """Return a holder without the name that it has given itself."""
-    return holder.partition(" on ")[0]
+_Key = tuple[str, Holder]  # with the service first
 
 
 class Holding(Struct, frozen=True, gc=False):
     """One holder of one service."""
 
     service: str
-    holder: str  # as in receipts; a host has no address unless its key is shared
+    holder: Holder  # a host has no address unless its key is shared
     name: str  # for operators
     leaf: Receipt  # the last one that it got
     reports: tuple[Reported, ...] = ()  # the latest first
@@ -96,8 +66,10 @@ class Census(Struct):
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger lacks leaves under it
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
-    clones: dict[_Key, str] = field(default_factory=dict)  # service, root ID -> the host that makes it unknown
-    deleted_accounts: dict[str, set[str]] = field(default_factory=dict)  # root ID -> deleted holders of its leaves
+    clones: dict[tuple[str, str], str] = field(
+        default_factory=dict
+    )  # service, root ID -> the host that makes it unknown
+    deleted_accounts: dict[str, set[Holder]] = field(default_factory=dict)  # root ID -> deleted holders of its leaves
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
     pod_signers: tuple[str, ...] = ()  # whose calls have set that time
@@ -120,7 +92,7 @@ class Census(Struct):
         """Return the leaves under former roots that a service uses, or may use."""
         return [*self.behind.get(service, {}).values(), *self.unknown.get(service, {}).values()]
 
-    def deleted_under(self, root_ids: Iterable[str]) -> set[str]:
+    def deleted_under(self, root_ids: Iterable[str]) -> set[Holder]:
         """Return the accounts of the deleted holders that have leaves under these roots."""
         return {account for root_id in root_ids for account in self.deleted_accounts.get(root_id, ())}
 
@@ -179,7 +151,7 @@ class _Count:
         self._active: str = state.active_root.id if state.active_root else ""
         self._former = {root.id for root in state.roots if not root.active}
         self._renamed = successors(state.acl)
-        self._holders: dict[str, tuple[str, str]] = {}  # results of ``_merged``
+        self._holders: dict[str, tuple[Holder, str]] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         self._latest = dict[_Key, Receipt]()
         self._arrived = dict[_Key, float]()  # first receipt under the active root
@@ -207,7 +179,7 @@ class _Count:
                 yield
         # A pod is behind as long as one of its leaves is.
         pods = sorted(self._census.pods, key=lambda each: each.root_id != active)
-        latest |= {(each.service, each.holder): each for each in pods}
+        latest |= {(pod.service, read_holder(pod.holder)): pod for pod in pods}
 
     def read_ledger(self, complete: Collection[str]) -> Iterator[None]:
         """Find the leaves that lack receipts, or are missing in the ledger."""
@@ -302,10 +274,10 @@ class _Count:
         """
         with_leaves = self._accounts_with_leaves() if is_exact else None
         latest_first = sorted([*reports, *self._stand_ins()], key=attrgetter("at"), reverse=True)
-        processes = set[tuple[str, ...]]()  # whose latest report has been read
+        processes = set[tuple[str, Holder, str]]()  # whose latest report has been read
         for done, report in enumerate(latest_first, 1):
             holder = self._merged(report.holder)[0]
-            process = _process(report.service, holder, report.reporter)
+            process = report.service, holder.at_any_address, report.reporter
             is_latest = process not in processes
             if not self._is_name_used_again(report, holder):
                 processes.add(process)
@@ -316,9 +288,9 @@ class _Count:
                 yield
         self._note_transients()
 
-    def _accounts_with_leaves(self) -> set[tuple[str, str]]:
+    def _accounts_with_leaves(self) -> set[_Key]:
         """Return service and account of each holder with a receipt."""
-        return {(service, account_of(holder)) for service, holder in self._latest}
+        return {(service, holder.owner) for service, holder in self._latest}
 
     def _stand_ins(self) -> Iterator[LostReport]:
         """Yield a report for each agent that only the ledger knows, so that a restart of all servers hides no stopped agent."""
@@ -328,22 +300,22 @@ class _Count:
             if not (has_later_order and report.yields_to_order(self._now)):
                 yield report
 
-    def _is_name_used_again(self, report: Reported, holder: str) -> bool:
+    def _is_name_used_again(self, report: Reported, holder: Holder) -> bool:
         """Return whether a report ends a name under which a later leaf was ordered. It must not hide that order."""
         order = self._announced.get(((report.service, holder), report.reporter))
         return report.is_void and order is not None and order.at > report.seen_at
 
-    def _fails_at_own_address(self, report: Reported, holder: str) -> bool:
+    def _fails_at_own_address(self, report: Reported, holder: Holder) -> bool:
         """Return whether a holder with an address or a name reports a present obstacle. No later report hides that."""
-        return bool(report.obstacle_at(self._now)) and holder != account_of(holder)
+        return bool(report.obstacle_at(self._now)) and holder != holder.owner
 
-    def _has_live_leaf(self, report: Reported, holder: str, with_leaves: Collection[tuple[str, str]] | None) -> bool:
+    def _has_live_leaf(self, report: Reported, holder: Holder, with_leaves: Collection[_Key] | None) -> bool:
         """Return whether the sender of a report still holds a leaf. ``with_leaves`` is None unless all leaves are known."""
         if report.is_void or report.not_after <= self._now:
             return False
-        return with_leaves is None or (report.service, account_of(holder)) in with_leaves
+        return with_leaves is None or (report.service, holder.owner) in with_leaves
 
-    def _since_first_order(self, report: Reported, holder: str) -> Reported:
+    def _since_first_order(self, report: Reported, holder: Holder) -> Reported:
         """Date a reporter back to its first order, so that it does not pass for the successor of an agent that ran beside it."""
         ordered_at = self._first_orders.get(((report.service, holder), report.reporter), inf)
         return replace(report, since=ordered_at) if ordered_at < report.since else report
@@ -359,10 +331,10 @@ class _Count:
         state = self._state
         deleted = DeletedCallers(state)
         for done, key in enumerate(self._latest | self._recorded | self._reports, 1):
-            for holding in () if has_left(state, key[1]) else self._holdings(key):
+            for holding in () if has_left(state, key[1].text) else self._holdings(key):
                 leaf = holding.leaf
                 old = self._old_leaf(holding)
-                if deleted.got(leaf) or _lacks_service(state, *key):
+                if deleted.got(leaf) or lacks_service(state, *key):
                     self._note_deleted(holding, old)
                 else:
                     self._note_holder(holding, old)
@@ -374,7 +346,7 @@ class _Count:
             self._census.deleted.setdefault(holding.service, {})[holding.name] = old
         if old is not None or holding.reports or holding.leaf.not_after > self._now:
             root_id = self._active if old is None else old.root_id
-            self._census.deleted_accounts.setdefault(root_id, set()).add(account_of(holding.holder))
+            self._census.deleted_accounts.setdefault(root_id, set()).add(holding.holder.owner)
 
     def _note_holder(self, holding: Holding, old: LeafBatch | None) -> None:
         census, key, leaf = self._census, (holding.service, holding.holder), holding.leaf
@@ -401,9 +373,8 @@ class _Count:
             self._census.recorded.append(leaf)
             # A later leaf would have a receipt if it had been sent.
             has_receipt = self._unannounced[key] == leaf.index < self._census.remembered_from
-        kind, host_id = _caller(holder)
-        host = self._state.acl.host(host_id) if kind == "host" else None
-        name = holder.replace(host_id, host_title(host), 1) if host else holder
+        host = self._state.acl.host(holder.host_id) if holder.host_id else None
+        name = (replace(holder, account=host_title(host)) if host else holder).text
         name = leaf.pod.title if isinstance(leaf, PodReceipt) else name
         times = int(leaf.at), host.proved_at if host else 0, *(each.seen_at for each in reports)
         contact = min(self._now, max(times))
@@ -436,76 +407,29 @@ class _Count:
             self._census.clones[leaf.service, leaf.root_id] = clones
         return leaf.service, holder
 
-    def _merged(self, holder: str) -> tuple[str, str]:
+    def _merged(self, text: str) -> tuple[Holder, str]:
         """Return the holder of a caller, and the title of its host if several machines at one address use its key.
 
         A host may change its address, so that counts only if its key is shared.
         """
-        if (known := self._holders.get(holder)) is not None:
+        if (known := self._holders.get(text)) is not None:
             return known
-        (kind, name), found = _caller(holder), (holder, "")
-        if kind == "host" and ((host := self._state.acl.host(name)) is None or not is_shared(host)):
-            found = f"host {self._renamed.get(name, name)}", ""
-        elif kind == "host" and host is not None:
-            addresses = [each.address for each in machines(host)]
-            found = holder, host_title(host) if len(set(addresses)) < len(addresses) else ""
-        self._holders[holder] = found
-        return found
-
-
-def _process(service: str, holder: str, reporter: str) -> tuple[str, ...]:
-    """Name the process that reports on a service, whatever its address."""
-    return service, account_of(holder), holder.partition(" on ")[2], reporter
+        holder = read_holder(text)
+        host = self._state.acl.host(holder.host_id) if holder.host_id else None
+        clones = ""
+        if host is not None and is_shared(host):
+            addresses = [machine.address for machine in machines(host)]
+            clones = host_title(host) if len(set(addresses)) < len(addresses) else ""
+        elif holder.host_id:
+            holder = Holder(Kind.HOST, self._renamed.get(holder.host_id, holder.host_id))
+        self._holders[text] = holder, clones
+        return holder, clones
 
 
 def _claimed(report: Reported, root_id: str) -> Receipt:
     """Return a stand-in for a leaf that only its holder knows, as after a restore."""
     at = report.seen_at
     return Receipt(report.service, 0, root_id, 0, at, report.not_after, report.holder, "", at, at)
-
-
-def _caller(holder: str) -> tuple[str, str]:
-    """Return the first two words of a holder, such as ``host`` and its ID."""
-    kind, _, rest = holder.partition(" ")
-    return kind, rest.partition(" ")[0]
-
-
-class DeletedCallers:
-    """The hosts and tokens that an operator has deleted, and the barred logins. They get no new leaf, so nothing waits for them."""
-
-    def __init__(self, state: CAState) -> None:
-        self._state = state
-        self._tokens = set(removals_of(state).tokens or ())
-
-    def got(self, receipt: Receipt) -> bool:
-        """Return whether one of them got a leaf."""
-        state, (kind, name) = self._state, _caller(receipt.holder)
-        if kind == "host" and state.acl.host(name) is None:  # a host that only a restore has lost still serves
-            return receipt.index > state.restored_index or not state.restored_index or name in removals_of(state).hosts
-        if kind == "login" and self._barred and (login := _LOGIN.fullmatch(receipt.holder)):
-            if (method := state.acl.auth_method(login[1])) is None:
-                return False
-            claim = parts_of(method.config.machine_claim or SUBJECT_CLAIM)
-            return (method.config.bound_issuer, *claim, login[2]) in self._barred
-        return kind == "token" and name in self._tokens and name not in state.acl.tokens  # a restore may bring it back
-
-    @cached_property
-    def _barred(self) -> set[tuple[str, ...]]:
-        return {(each.issuer, *parts_of(each.claim), each.value) for each in barred_in(bars_of(self._state))}
-
-
-def has_left(state: CAState, holder: str) -> bool:
-    """Return whether a holder is a host that has shut down. Its next login makes it a holder again."""
-    kind, name = _caller(holder)
-    return kind == "host" and (host := state.acl.host(name)) is not None and not host.is_present
-
-
-def _lacks_service(state: CAState, service: str, holder: str) -> bool:
-    """Return whether a host may no longer get leaves of a service, after an update or a new join."""
-    (kind, name), mode = _caller(holder), state.acl.mode
-    if kind != "host" or not (mode and mode.enabled) or mode.default_allow or (host := state.acl.host(name)) is None:
-        return False
-    return service not in host.services and service.removesuffix("-sidecar-proxy") not in host.services
 
 
 class TakeCensus(Protocol):

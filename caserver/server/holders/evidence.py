@@ -14,7 +14,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle, tag_of_id
-from caserver.server.holders.census import Census, Holding, account_of
+from caserver.server.holders.census import Census, Holding
+from caserver.server.holders.identity import Holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
@@ -98,11 +99,11 @@ class Evidence(Struct):
 
 def weigh(state: CAState, census: Census, goal: Goal, timing: Timing, *, going: Collection[str] = ()) -> Evidence:
     """Judge all holders. ``going`` are the IDs of the roots that leave now, also if they have just left."""
-    scale, found = _Scale(state, goal, timing, going), list[tuple[str, Finding]]()
+    scale, found = _Scale(state, goal, timing, going), list[tuple[Holder, Finding]]()
     for holding in census.holdings:
         finding = scale.by_reports(holding) if holding.reports else scale.by_receipt(holding)
         if finding is not None:
-            found.append((account_of(holding.holder), finding))
+            found.append((holding.holder.owner, finding))
     scale.evidence.findings = _in_turns(found)
     scale.evidence.has_unseen |= census.has_gaps
     return scale.evidence
@@ -305,9 +306,9 @@ class _Scale:
         return Finding(holding.service, holding.name, reason, is_behind, holding.last_contact, due_at, holding.host_id)
 
 
-def _in_turns(found: Iterable[tuple[str, Finding]]) -> list[Finding]:
+def _in_turns(found: Iterable[tuple[Holder, Finding]]) -> list[Finding]:
     """Return the first finding of each account, then the second one, and so on. Those that need an operator come first."""
-    places, ranked = Counter[str](), list[tuple[int, bool, str, str, Finding]]()
+    places, ranked = Counter[Holder](), list[tuple[int, bool, str, str, Finding]]()
     for account, each in sorted(found, key=lambda pair: pair[1].reason == Reason.MOVING):
         places[account] += 1
         ranked.append((places[account], each.reason == Reason.MOVING, each.service, each.holder, each))

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from caserver.common.pod_times import PROJECTION, REFRESH_DELAY, REFRESH_MARGIN
 from caserver.common.text.quoting import first_few
+from caserver.server.holders.identity import Holder, Kind
 from caserver.server.holders.receipt import Receipt
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
@@ -32,7 +33,7 @@ _SIGNERS_NAMED_MAX = 5
 
 def pod_holder(uid: str) -> str:
     """Return the name of a pod in receipts."""
-    return f"pod {uid}"
+    return Holder(Kind.POD, uid).text
 
 
 class Pod(Value, frozen=True, array_like=True, gc=False):

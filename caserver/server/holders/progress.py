@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from caserver.server.holders.census import Census
+from caserver.server.holders.identity import Kind, read_holder
 from caserver.server.state.stored.model import CARoot, CAState, LeafBatch
 from caserver.server.state.views.lifecycle import renew_at, with_plausible_times
 
@@ -80,7 +81,8 @@ def _last_expiries(state: CAState, census: Census) -> Iterator[int]:
 
 def _own_renewal(census: Census, service: str, now: int) -> int:
     """Return when the holders of a service that are no pods have renewed their old leaves themselves."""
-    others = [leaf for holder, leaf in census.behind.get(service, {}).items() if not holder.startswith("pod ")]
+    behind = census.behind.get(service, {})
+    others = [leaf for name, leaf in behind.items() if read_holder(name).kind is not Kind.POD]
     return max((_renews_at(leaf, now) for leaf in (*others, *census.unknown.get(service, {}).values())), default=now)
 
 

@@ -1,4 +1,4 @@
-"""The record of who got a leaf. Servers keep receipts in memory, and ``holders`` evaluates them."""
+"""The record of who got a leaf. Servers keep receipts in memory, and ``census`` evaluates them."""
 
 from __future__ import annotations
 
@@ -9,18 +9,6 @@ from caserver.server.state.stored.value import Value
 RELEASE_LEVEL = 3
 RELEASED = -1.0  # ``Receipt.first_at`` of a leaf that its holder has given up
 SHARED_FROM = 2  # cluster level at which servers exchange receipts
-_MARK = "+"  # no holder begins with it
-
-
-def ledger_name(holder: str, reporter: str) -> str:
-    """Return a holder as the ledger has it: after the process that will report, if it has announced one."""
-    return f"{_MARK}{reporter} {holder}" if reporter else holder
-
-
-def read_ledger_name(name: str) -> tuple[str, str]:
-    """Return the arguments of ``ledger_name``."""
-    reporter, _, holder = name.removeprefix(_MARK).partition(" ")
-    return (holder, reporter) if name.startswith(_MARK) else (name, "")
 
 
 class Receipt(Value, frozen=True, array_like=True, gc=False):
@@ -32,7 +20,7 @@ class Receipt(Value, frozen=True, array_like=True, gc=False):
     index: int  # of the leaf's batch
     not_before: int
     not_after: int
-    holder: str  # empty: nobody
+    holder: str  # a ``Holder.text``; empty: nobody
     cache: str  # ID of the process in whose cache the leaf is; empty: no further holder can get the leaf
     first_at: float  # epoch seconds; a holder can read a cached leaf many times
     at: float  # of the latest time

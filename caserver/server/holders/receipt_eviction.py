@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from operator import attrgetter
 from typing import TypeVar
 
-from caserver.server.holders.census import without_name
+from caserver.server.holders.identity import read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import Receipt
 
@@ -44,7 +44,7 @@ def evicted(receipts: Iterable[Receipt], kept: int, pods: Iterable[Receipt] = ()
 
 def _caller(receipt: Receipt) -> str:
     """Return the holder without the names that a caller can make up."""
-    return f"pods {receipt.service}" if isinstance(receipt, PodReceipt) else without_name(receipt.holder)
+    return f"pods {receipt.service}" if isinstance(receipt, PodReceipt) else read_holder(receipt.holder).unnamed.text
 
 
 def above_share(groups: Collection[list[T]], places: int) -> list[T]:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from caserver.server.holders.census import DeletedCallers, has_left, without_name
+from caserver.server.holders.deleted import DeletedCallers, has_left
+from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.state.machine.revocation import revoked_roots
@@ -72,9 +73,9 @@ def _with_unknown(state: CAState, known: int, *, with_receipts: int, servers: in
 
 
 def _of_holders(leaves: Counter[str]) -> int:
-    callers = Counter[str]()
+    callers = Counter[Holder]()
     for holder, count in leaves.items():
-        callers[without_name(holder)] += min(count, HOLDER_LEAVES_MAX)
+        callers[read_holder(holder).unnamed] += min(count, HOLDER_LEAVES_MAX)
     return sum(min(count, NAMED_LEAVES_MAX) for count in callers.values())
 
 

@@ -12,7 +12,7 @@ from operator import attrgetter, itemgetter
 
 from caserver.common.environment import Clock
 from caserver.errors import RateLimited
-from caserver.server.holders.census import account_of
+from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.receipt_eviction import above_share
 from caserver.server.holders.reported import Reported
 
@@ -32,7 +32,9 @@ class ReportTable:
         self._known: dict[tuple[str, str], dict[str, Numbered]] = {}  # by holder and service, then by reporter
         self._order: list[Numbered] = []  # by number; some are replaced
         self._sweep_above = min(_SWEEP_MIN, most)
-        self._ahead: dict[str, float] = {}  # by account: monotonic time at which its reports are within the rate again
+        self._ahead: dict[
+            Holder, float
+        ] = {}  # by account: monotonic time at which its reports are within the rate again
         self._forget_above = _SWEEP_MIN
 
     def __iter__(self) -> Iterator[Reported]:
@@ -40,7 +42,7 @@ class ReportTable:
 
     def admit(self, holder: str, services: int) -> None:
         """Count a report, or raise RateLimited."""
-        now, account = self._clock.monotonic(), account_of(holder)
+        now, account = self._clock.monotonic(), read_holder(holder).owner
         end = max(now, self._ahead.get(account, now)) + max(1, services) / RATE
         if (excess := end - now - BURST / RATE) > 0:
             raise RateLimited("this caller sends too many reports; try again later", retry_after=excess)
@@ -98,9 +100,9 @@ class ReportTable:
         now, kept = self._clock.now().timestamp(), self._most * 3 // 4
         live = [each for each in self._order if each[1].not_after > now and self.is_current(*each)]
         if len(live) > min(kept, ACCOUNT_MAX):
-            groups = defaultdict[str, list[Reported]](list)
+            groups = defaultdict[Holder, list[Reported]](list)
             for each in sorted(map(itemgetter(1), live), key=attrgetter("at"), reverse=True):
-                groups[account_of(each.holder)].append(each)
+                groups[read_holder(each.holder).owner].append(each)
             gone = {each for group in groups.values() for each in group[ACCOUNT_MAX:]}
             gone.update(above_share([group[:ACCOUNT_MAX] for group in groups.values()], kept))
             live = [each for each in live if each[1] not in gone]

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import same_authority
 from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, tag_of_id
+from caserver.server.holders.identity import read_holder
 from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.removals import withdrawn_ids
@@ -32,11 +33,6 @@ def takes_reports(state: CAState, leadership: Leadership) -> bool:
     """Return whether the servers take reports. A server of an earlier release would lose those of its clients."""
     known = (leadership.releases.get(name) for name in leadership.peers)
     return state.level >= SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
-
-
-def may_be_several(holder: str) -> bool:
-    """Return whether several machines may have this name, because only an address tells it from others."""
-    return not (holder.startswith("host ") or " on " in holder)
 
 
 class Reported(Value, frozen=True, array_like=True, gc=False):
@@ -72,11 +68,11 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     @property
     def place(self) -> str:
         """Tells its programs from others of the holder. Behind an address, equal places may be on different machines."""
-        return self.reporter if may_be_several(self.holder) else self.reporter[:PLACE_LENGTH]
+        return self.reporter if read_holder(self.holder).may_be_several else self.reporter[:PLACE_LENGTH]
 
     def yields_to_order(self, now: float) -> bool:
         """Return whether a later order without a reporter replaces this report, as when an older agent takes over."""
-        return (self.is_transient or not may_be_several(self.holder)) and not self.obstacle_at(now)
+        return (self.is_transient or not read_holder(self.holder).may_be_several) and not self.obstacle_at(now)
 
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
@@ -190,7 +186,7 @@ class Goal(Struct, frozen=True):
         """Any later agent of a name is a successor. If a mistake would let a thief in, it must have the same place."""
         is_whole = bool(report.roots and report.path)  # a stand-in has no path, and only the root of its leaf
         may_trust_revoked = not self.revoked.isdisjoint(report.roots) if is_whole else bool(self.revoked)
-        needs_place = may_be_several(report.holder) or may_trust_revoked
+        needs_place = read_holder(report.holder).may_be_several or may_trust_revoked
         return max(report.at, report.seen_at) < (began[report.place] if needs_place else max(began.values()))
 
     def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:

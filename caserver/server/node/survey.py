@@ -17,8 +17,9 @@ from msgspec.structs import replace
 from caserver.common.awaiting import shielded, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
-from caserver.server.holders.census import Census, Holding, account_of
+from caserver.server.holders.census import Census, Holding
 from caserver.server.holders.evidence import Evidence, Finding, Timing, are_confirmed, weigh
+from caserver.server.holders.identity import Holder, Kind, read_holder
 from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, Reported, RevocationStep, takes_reports
@@ -90,7 +91,7 @@ class _Kept(Struct):
     goal: Goal
     number: int  # of the last receipt or report that was looked at
     acl_index: int  # at the last look
-    accounts: dict[str, object]  # of the holders that it names, each with its ``_standing``
+    accounts: dict[Holder, object]  # of the holders that it names, each with its ``_standing``
     earliest: float  # monotonic time before which news cause no further census
     until: float
 
@@ -102,7 +103,7 @@ class Surveyor:
         self._log, self._receipts, self._clock = log, receipts, clock
         self._turn = asyncio.Lock()
         self._kept: _Kept | None = None
-        self._contacts: dict[str, int] = {}  # by account
+        self._contacts: dict[str, int] = {}  # by the ID of their host
         self._reports: dict[str, _Reports] = {}  # by the ID of their host
         self._scrape: asyncio.Future[Survey] | None = None
         self.taken = 0  # censuses so far
@@ -137,7 +138,7 @@ class Surveyor:
 
     def last_contact(self, host_id: str) -> int:
         """Return when a host has last got a leaf or reported, as of the last call of ``current``; 0 if that is unknown."""
-        return self._contacts.get(f"host {host_id}", 0)
+        return self._contacts.get(host_id, 0)
 
     def in_effect(self, host_id: str) -> dict[str, bool]:
         """Return the services for which a host has reported the present roots and a leaf under them.
@@ -176,11 +177,11 @@ class Surveyor:
     def _note_contacts(self, arrived: Iterable[Receipt | Reported]) -> None:
         now = epoch_seconds(self._clock)
         for each in arrived:
-            if (account := account_of(each.holder)).startswith("host "):
+            if host_id := read_holder(each.holder).host_id:
                 at = each.seen_at if isinstance(each, Reported) else int(each.at)
-                self._contacts[account] = min(now, max(at, self._contacts.get(account, 0)))
+                self._contacts[host_id] = min(now, max(at, self._contacts.get(host_id, 0)))
                 if isinstance(each, Reported):
-                    self._note_report(account.removeprefix("host "), each)
+                    self._note_report(host_id, each)
 
     def _note_report(self, host_id: str, report: Reported) -> None:
         known, key = self._reports.setdefault(host_id, {}), (report.service, report.reporter)
@@ -198,7 +199,7 @@ class Surveyor:
         found = risks(state, holdings, evidence.findings, goal, timing)
         survey = Survey(replace(census, holdings=[]), evidence, timing, found)
         hosts = sorted((each for each in holdings if each.host_id), key=lambda each: each.last_contact)
-        self._contacts = {f"host {each.host_id}": each.last_contact for each in hosts}
+        self._contacts = {each.host_id: each.last_contact for each in hosts}
         self._reports = {}
         for holding in hosts:
             for report in holding.reports:
@@ -221,10 +222,10 @@ def _since_last_change(state: CAState, now: int) -> int | None:
     return next((abs(now - each.at) for each in state.requests.values() if each.index == state.roots_index), None)
 
 
-def _accounts(survey: Survey, holdings: Iterable[Holding]) -> set[str]:
+def _accounts(survey: Survey, holdings: Iterable[Holding]) -> set[Holder]:
     """Return the accounts of the holders that a survey names."""
     named = {*survey.by_name, *((service, name) for service, names in survey.census.behind.items() for name in names)}
-    return {account_of(each.holder) for each in holdings if (each.service, each.name) in named} if named else set()
+    return {each.holder.owner for each in holdings if (each.service, each.name) in named} if named else set()
 
 
 def _lasts(survey: Survey) -> float:
@@ -240,16 +241,15 @@ def _lasts(survey: Survey) -> float:
 
 def _is_news(arrived: Receipt | Reported, kept: _Kept, state: CAState) -> bool:
     """Return whether a receipt or report can add a finding, or end one."""
-    if account_of(arrived.holder) in kept.accounts or arrived.service in kept.survey.census.unknown:
+    if read_holder(arrived.holder).owner in kept.accounts or arrived.service in kept.survey.census.unknown:
         return True
     if isinstance(arrived, Reported):
         return arrived.obstacle in FAILURES or kept.goal.lacking(arrived) is not None
     return state.active_root is None or arrived.root_id != state.active_root.id
 
 
-def _standing(state: CAState, account: str) -> object:
+def _standing(state: CAState, owner: Holder) -> object:
     """Select what an operator can change about a holder: its name, its services, and whether it exists."""
-    kind, _, name = account.partition(" ")
-    if kind == "host" and (host := state.acl.host(name)) is not None:
+    if owner.host_id and (host := state.acl.host(owner.host_id)) is not None:
         return host.name, host.description, host.services
-    return kind == "token" and name in state.acl.tokens
+    return owner.kind is Kind.TOKEN and owner.account in state.acl.tokens

@@ -9,7 +9,7 @@ from caserver.server.api.call import Call
 from caserver.server.api.handlers.agent import get_leaf
 from caserver.server.api.handlers.snapshot import get_snapshot
 from caserver.server.api.options import Options
-from caserver.server.holders.census import holder_of
+from caserver.server.holders.identity import holder_of
 from caserver.server.internode.releases import Release
 from caserver.server.node.receipts import PAGE, Receipts
 from caserver.server.state.stored.acl import Token

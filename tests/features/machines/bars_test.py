@@ -9,7 +9,8 @@ from immutables import Map
 from msgspec.structs import replace
 
 from caserver.server.acl.machines.principals import Explained, require_unbarred
-from caserver.server.holders.census import DeletedCallers, holder_of
+from caserver.server.holders.deleted import DeletedCallers
+from caserver.server.holders.identity import holder_of
 from caserver.server.holders.receipt import Receipt
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.removals import BARS_MAX, bars_of, removals_of, with_removals

@@ -54,7 +54,8 @@ from caserver.server.api.freshness import (
     with_servers,
 )
 from caserver.server.api.route import LARGE_BODY_MAX
-from caserver.server.holders.receipt import RELEASE_LEVEL, ledger_name
+from caserver.server.holders.identity import ledger_name
+from caserver.server.holders.receipt import RELEASE_LEVEL
 from caserver.server.holders.reported import takes_reports
 from caserver.server.operations.ca import (
     AbandonCleanup,

@@ -12,6 +12,7 @@ from caserver.server.authority.machines.revoking import login_warnings, new_bar,
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict
 from caserver.server.holders.census import AFTER_RESTORE, Census
+from caserver.server.holders.identity import Kind
 from caserver.server.holders.reported import RevocationStep
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
@@ -174,7 +175,7 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
             f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"
         )
     deleted = census.deleted_under(going)
-    if barred := sorted(printable(each.removeprefix("login ")) for each in deleted if each.startswith("login ")):
+    if barred := sorted(printable(owner.account) for owner in deleted if owner.kind is Kind.LOGIN):
         found.append(
             "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "
             f"stop it, or give it another identity: {first_few(barred)}"

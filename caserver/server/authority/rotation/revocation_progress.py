@@ -15,6 +15,7 @@ from msgspec import Struct
 from caserver.common.text.quoting import first_few
 from caserver.server.holders.census import Census
 from caserver.server.holders.evidence import Evidence, Timing, add_partners, weigh
+from caserver.server.holders.identity import Holder, Kind
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, RevocationStep
 from caserver.server.state.stored.model import CAState, RootID, Stolen
@@ -77,7 +78,7 @@ def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], 
     An honest machine whose token was replaced counts as deleted until it calls. So only a stolen host is known to be gone.
     """
     deleted = census.deleted_under(going)
-    deleted -= {f"host {each.id}" for each in stolen if each.kind == "host"}
+    deleted -= {Holder(Kind.HOST, each.id) for each in stolen if each.kind == "host"}
     is_token_stolen = any(each.kind == "token" for each in stolen)
     causes = {
         "holders that cannot report": evidence.has_unseen and evidence.unable,

@@ -1,0 +1,118 @@
+"""A holder as a value, and its codec. No other module knows the text that servers store and send."""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+from functools import lru_cache
+
+from msgspec import Struct
+
+from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
+from caserver.server.state.stored.level_numbers import NAMES_LEVEL
+from caserver.server.state.stored.login import HOST_METHOD
+
+# The subject of a login may have any characters, so the text is read from its end. A name has no space. An address has
+# spaces only as "user UID" on a Unix socket, and as "ADDRESS of SERVER" on loopback.
+_PLACED = re.compile(r"(.*) (?:on ([^ ]+)|at ((?:user )?[^ ]*(?: of [^ ]+)?))", re.DOTALL)
+_MARK = "+"  # no holder begins with it
+_CACHED = 1 << 15  # holders
+
+
+class Kind(StrEnum):
+    """How a holder has identified itself."""
+
+    HOST = "host"  # the account is its ID
+    TOKEN = "token"  # noqa: S105 - a kind; the account is the accessor ID
+    LOGIN = "login"  # the account is METHOD/SUBJECT
+    ADDRESS = "address"  # it has no token, so its address is the account
+    CALLER = "caller"  # it has no token, but a name
+    POD = "pod"  # the account is its UID
+    OTHER = ""  # the account is the whole text
+
+
+_KINDS = {kind.value: kind for kind in Kind if kind}
+
+
+class Holder(Struct, frozen=True, gc=False, cache_hash=True):
+    """A caller that gets leaves. The account outlasts a new login; address or name tell its machines apart."""
+
+    kind: Kind
+    account: str = ""
+    address: str = ""
+    name: str = ""  # that the caller has given itself; it replaces the address
+
+    @property
+    def owner(self) -> Holder:
+        """The host, token or login alone, without anything that the caller can choose."""
+        return Holder(self.kind, self.account)
+
+    @property
+    def unnamed(self) -> Holder:
+        """The holder without the name, of which a caller can make up any number."""
+        return self.owner if self.name else self
+
+    @property
+    def at_any_address(self) -> Holder:
+        """The holder without the address, which may change while its process runs."""
+        return self.owner if self.address else self
+
+    @property
+    def host_id(self) -> str:
+        """The ID of the host; empty for any other holder."""
+        return self.account if self.kind is Kind.HOST else ""
+
+    @property
+    def login(self) -> tuple[str, str]:
+        """The auth method and the subject of a login."""
+        method, _, subject = self.account.partition("/")
+        return method, subject
+
+    @property
+    def may_be_several(self) -> bool:
+        """Whether several machines may be this holder, because only an address tells it from others."""
+        return self.kind is not Kind.HOST and not self.name
+
+    @property
+    def text(self) -> str:
+        """The form that servers store and send."""
+        place = f"on {self.name}" if self.name else self.address and f"at {self.address}"
+        return " ".join(filter(None, (self.kind, self.account, place)))
+
+
+UNKNOWN = Holder(Kind.OTHER, "unknown holders")  # stands for all who have a leaf without a record
+
+
+@lru_cache(maxsize=_CACHED)
+def read_holder(text: str) -> Holder:
+    """Return the holder with this ``Holder.text``."""
+    word, _, account = text.partition(" ")
+    if (kind := _KINDS.get(word)) is None:
+        return Holder(Kind.OTHER, text)
+    if placed := _PLACED.fullmatch(text):
+        return Holder(kind, placed[1].partition(" ")[2], placed[3] or "", placed[2] or "")
+    return Holder(kind, account)
+
+
+def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name: str = "") -> str:
+    """Return the text of a caller. ``name`` replaces the address; a host has a name of its own."""
+    if token is None or token.accessor_id == ANONYMOUS_ID:
+        holder = Holder(Kind.CALLER, name=name) if name else Holder(Kind.ADDRESS, address)
+    elif token.auth_method == HOST_METHOD:
+        holder = Holder(Kind.HOST, token.subject, address if level >= NAMES_LEVEL else "")
+    elif token.auth_method:
+        holder = Holder(Kind.LOGIN, f"{token.auth_method}/{token.subject}", address, name)
+    else:
+        holder = Holder(Kind.TOKEN, token.accessor_id, address, name)
+    return holder.text
+
+
+def ledger_name(holder: str, reporter: str) -> str:
+    """Return a holder as the ledger has it: after the process that will report, if it has announced one."""
+    return f"{_MARK}{reporter} {holder}" if reporter else holder
+
+
+def read_ledger_name(name: str) -> tuple[str, str]:
+    """Return the arguments of ``ledger_name``."""
+    reporter, _, holder = name.removeprefix(_MARK).partition(" ")
+    return (holder, reporter) if name.startswith(_MARK) else (name, "")

@@ -1,0 +1,307 @@
+"""The records of holders in the memory of one server: receipts, reports, tallies and presence.
+
+A read must not cause a log entry, so they are not replicated. All share one sequence of numbers, by which
+``node.receipts`` passes them on.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from bisect import bisect_right
+from collections.abc import Collection, Iterable
+from functools import lru_cache
+from math import inf, nextafter
+from operator import itemgetter
+from sys import intern
+
+from msgspec.structs import asdict, replace
+
+from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.pki.effect_report import tag_of_id
+from caserver.server.holders.census import Census
+from caserver.server.holders.pod_table import MaySign, PodTable
+from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
+from caserver.server.holders.receipt import RELEASED, Receipt
+from caserver.server.holders.receipt_eviction import evicted
+from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
+from caserver.server.holders.report_table import ReportTable
+from caserver.server.holders.reported import Reported, takes_reports
+from caserver.server.holders.tallies import Tallies, Tally
+from caserver.server.operations.ca import IssuedLeaf
+from caserver.server.state.log import Log
+from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
+
+RECEIPTS_MAX = 100_000  # then a quarter is evicted
+_RECOUNT = 4  # the leaves of a window are counted again after changes of one part in so many
+_READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
+_TICK = 1e-6  # seconds
+_SWEEP_MIN = 1000  # receipts
+
+
+class Records(ABC):
+    """The records of all servers, as far as this server knows them."""
+
+    def __init__(self, log: Log, *, clock: Clock, entropy: Entropy, may_sign: MaySign, most: int) -> None:
+        self._log = log
+        self._clock = clock
+        self._most = most
+        self._process = entropy.bytes(8).hex()
+        self._known: dict[tuple[int, str], tuple[int, Receipt]] = {}  # serial, holder -> number, receipt; by number
+        self._order: list[tuple[int, Receipt]] = []  # the values of ``_known``, and some replaced ones
+        self._number = 0  # of the latest receipt or report
+        self._added = 0  # receipts and tallies so far
+        self._latest = 0.0  # time of any receipt; later ones get a later time, even if the clocks of servers differ
+        self._sweep_above = min(_SWEEP_MIN, most)
+        self._floor = 0  # as in ``ReceiptPage``
+        self._tallies = Tallies(self._process)
+        self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
+        self._restore = (0, 0)
+        self._pods = PodTable(may_sign)
+        self._reports = ReportTable(clock)
+        self._bundle_read_at = self._offer_read_at = 0
+        self._started_at = clock.monotonic()
+
+    def note(self, leaf: IssuedLeaf, holder: str = "", *, cached: bool = False) -> None:
+        """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""
+        known = self._known.get((leaf.serial, holder))
+        if known and known[1].first_at == RELEASED:
+            known = None
+        if known and holder and len(self._log.state.roots) == 1 and self._log.leadership.leader is not None:
+            return  # the holder cannot have got a leaf under another root in between
+        first_at = known[1].first_at if known else None
+        self._write(self._receipt(leaf, holder, self._process if cached else "", first_at))
+        if not cached:
+            self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def note_pod(self, leaf: IssuedLeaf, pod: Pod, refresh_at: int, anchor: str) -> None:
+        """Note that the signer of a pod got a new leaf for it."""
+        facts = asdict(self._receipt(leaf, pod.holder, "", None))
+        self._write(PodReceipt(**facts, pod=pod, refresh_at=refresh_at, anchor=intern(anchor)))
+        self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def note_signer(self, cluster: str, account: str, accessor_id: str, renewal: int) -> None:
+        """Note that the signer of a cluster has called, whose pods get new leaves within so many seconds."""
+        now = self._clock.now().timestamp()
+        self._pods.add_signer(Signer(cluster, account, accessor_id, renewal, now), now)
+        self._pass_on()
+
+    def note_delivered(self, receipts: Iterable[PodReceipt]) -> None:
+        """Note that Kubernetes has these leaves."""
+        for each in receipts:
+            latest = self.of_pod(each.pod.uid, each.serial)  # the pod may have been released meanwhile
+            if latest is not None and not latest.delivered_at:
+                self._write(replace(latest, delivered_at=epoch_seconds(self._clock), at=self._next_time()))
+
+    def note_cached(self, leaf: IssuedLeaf, *, is_new: bool, spare: bool) -> None:
+        """Note that holders can get a leaf from the cache of this server. ``spare``: a rotation does not replace it."""
+        self._write(self._receipt(leaf, "", self._process, SPARE if spare else None))
+        if is_new:
+            self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def note_dropped(self, leaf: IssuedLeaf) -> None:
+        """Note that a leaf has left the cache."""
+        self._write(self._receipt(leaf, "", "", None))
+
+    def note_withheld(self, batch: LeafBatch | IssuedLeaf) -> None:
+        """Note that one leaf of a recorded batch was not issued, so that nobody holds it."""
+        self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
+        self._pass_on()
+
+    @property
+    def process(self) -> str:
+        """The random ID of this process."""
+        return self._process
+
+    @property
+    def running_for(self) -> float:
+        """Seconds in which holders could report to this server."""
+        return self._clock.monotonic() - self._started_at
+
+    def admit_report(self, holder: str, services: int) -> None:
+        """Count a report on so many services, or raise RateLimited."""
+        self._reports.admit(holder, services)
+
+    def note_reports(self, reports: Iterable[Reported]) -> None:
+        """Note what a holder has in effect."""
+        for each in reports:
+            known = self._reports.former(each)
+            moved_at = 0 if known is None else known.moved_at if known.issuer == each.issuer else each.seen_at
+            at = self._next_time()
+            since = at if known is None or known.is_void else min(at, known.since)
+            self._add_report(replace(each, at=at, moved_at=moved_at, since=since))
+            for former in self._reports.under_other_names(each):  # they would look like stopped agents
+                # Its time hardly moves, so the report of a process that has taken the name since wins on every server.
+                self._add_report(replace(former, is_void=True, at=nextafter(former.at, inf)))
+        self._pass_on()
+
+    def void_reports(self, holder: str, service: str, *, has_ended: bool) -> None:
+        """Note that a holder has ended, or has got a leaf without reporting."""
+        now, known = self._clock.now().timestamp(), self._reports.of(holder, service)
+        if over := [each for each in known if not each.is_void and (has_ended or each.yields_to_order(now))]:
+            self.note_reports(replace(each, is_void=True) for each in over)
+
+    def note_bundle_read(self) -> None:
+        """Note that a program has fetched the SPIFFE bundle, and so may depend on it."""
+        if abs((now := epoch_seconds(self._clock)) - self._bundle_read_at) > _READ_EVERY:
+            self._bundle_read_at = now
+            self._pass_on()
+
+    def note_offer_read(self) -> None:
+        """Note that another caserver has fetched our roots. It may trust this cluster without being a partner here."""
+        if abs((now := epoch_seconds(self._clock)) - self._offer_read_at) > _READ_EVERY:
+            self._offer_read_at = now
+            self._pass_on()
+
+    def of_holder(self, holder: str) -> list[Receipt]:
+        """Return the receipts of the leaves that a holder has not given up."""
+        return [each for _, each in self._known.values() if each.holder == holder and each.is_held]
+
+    def of_pod(self, uid: str, serial: int) -> PodReceipt | None:
+        """Return the receipt of one leaf."""
+        _, found = self._known.get((serial, pod_holder(uid)), (0, None))
+        return found if isinstance(found, PodReceipt) else None
+
+    def of_cluster(self, cluster: str) -> list[PodReceipt]:
+        """Return the leaves that the pods of a cluster use."""
+        return [*self._pods.in_use(epoch_seconds(self._clock), cluster)]
+
+    def release(self, receipts: Iterable[Receipt]) -> None:
+        """Note that their holders do not use these leaves."""
+        for each in receipts:
+            self._write(replace(each, first_at=RELEASED, at=self._next_time()))
+            self.void_reports(each.holder, each.service, has_ended=True)
+
+    def pod_leaves(self, state: CAState) -> list[PodReceipt]:
+        """Return the leaves that pods use, as plans need them."""
+        return self._pods.for_plans(state.acl, epoch_seconds(self._clock))
+
+    def reissued(self, state: CAState) -> int:
+        """Return how many leaves a rotation replaces."""
+        receipts, servers = (each for _, each in self._known.values()), len(self._log.leadership.peers) + 1
+        tallied = self._tallies.live(state)
+        return reissued_leaves(state, receipts, tallied=tallied, servers=servers, now=epoch_seconds(self._clock))
+
+    def window(self, state: CAState) -> float:
+        """Return the seconds over which leaves are replaced. Cheap: while the roots stay, it may lag a little."""
+        occasion = state.roots_index, state.restored_index, epoch_seconds(self._clock) // HOUR
+        changes, (counted_for, counted_at, leaves) = self._added + state.index, self._counted
+        size = len(self._known) + len(state.acl.tokens) + len(state.acl.hosts)
+        if occasion != counted_for or (changes - counted_at) * _RECOUNT > size:
+            self._counted = occasion, changes, (leaves := self.reissued(state))
+        return renew_window(state, leaves)
+
+    @property
+    def number(self) -> int:
+        """The number of the latest receipt or report."""
+        return self._number
+
+    def after(self, number: int) -> list[Receipt | Reported]:
+        """Return the receipts and reports with a higher number. Some may have been replaced."""
+        receipts = self._order[bisect_right(self._order, number, key=itemgetter(0)) :]
+        return [each for part in (receipts, self._reports.after(number, self._number)) for _, each in part]
+
+    async def _count(self, state: CAState, heard: Collection[str]) -> Census:
+        """Return the holders. ``heard`` are the processes of the servers whose records are all here."""
+        found = Census()
+        now = epoch_seconds(self._clock)
+        floor, (_, restored_at) = self._floor, self._latest_restore()
+        # Up to the floor, the receipt of a cache does not prove that those of its readers are there.
+        receipts = [each for _, each in self._known.values() if each.holder or each.index > floor]
+        unheard = {each.root_id for each in receipts if each.cache and not (each.holder or each.cache in heard)}
+        complete = self._tallies.complete_roots(state, floor, now) - unheard
+        found.pods, found.pod_renewal = self.pod_leaves(state), self._pods.renewal(state.acl, now)
+        found.pod_signers = self._pods.renewers(state.acl, now)
+        found.is_bundle_read = abs(now - self._bundle_read_at) < _READ_LASTS
+        found.is_offer_read = abs(now - self._offer_read_at) < _READ_LASTS
+        found.running_for, found.remembered_from = self.running_for, self._tallies.first_index()
+        reports = [*self._reports] if self._takes_reports else []
+        steps = found.take(state, receipts, reports, heard=heard, restored_at=restored_at, now=now, complete=complete)
+        for _ in steps:
+            await self._clock.sleep(0)
+        self._keep_cut_off(found)
+        return found
+
+    def _receipt(self, leaf: IssuedLeaf, holder: str, cache: str, first_at: float | None) -> Receipt:
+        facts = intern(leaf.service), leaf.serial, intern(leaf.root_id), leaf.index, leaf.not_before, leaf.not_after
+        at = self._next_time()
+        return Receipt(*facts, intern(holder), cache, at if first_at is None else first_at, at)
+
+    def _write(self, receipt: Receipt) -> None:
+        self._add(receipt)
+        self._pass_on()
+
+    @abstractmethod
+    def _pass_on(self) -> None:
+        """Let the other servers know soon that there are new records."""
+
+    def _tally(self, tally: Tally) -> None:
+        if self._tallies.add(tally, self._number + 1):
+            self._number, self._added = self._number + 1, self._added + 1
+
+    def _next_time(self) -> float:
+        return max(self._clock.now().timestamp(), self._latest + _TICK)
+
+    def _add(self, receipt: Receipt) -> None:
+        receipt = self._pods.add(receipt) if isinstance(receipt, PodReceipt) else receipt
+        key = receipt.serial, receipt.holder
+        self._number, self._added = self._number + 1, self._added + 1
+        self._known.pop(key, None)
+        self._known[key] = numbered = self._number, receipt
+        self._order.append(numbered)
+        self._latest = max(self._latest, receipt.at)
+        if len(self._known) > self._sweep_above:
+            self._sweep()
+        elif len(self._order) > 2 * self._sweep_above:
+            self._order = list(self._known.values())
+
+    def _keep_cut_off(self, census: Census) -> None:
+        """Remember the holders that only the ledger knew. A withdrawal has dropped their leaves there since the census."""
+        listed = {root.id for root in self._log.state.roots}
+        tags = set(map(tag_of_id, listed))
+        for report in (each for each in census.lost if tags.isdisjoint(each.roots)):
+            if self._reports.is_newer(report):
+                self._add_report(report)
+                self._pass_on()
+        for leaf in (each for each in census.recorded if each.root_id not in listed):
+            if (leaf.serial, leaf.holder) not in self._known:
+                self._write(leaf)
+
+    def _add_report(self, report: Reported) -> None:
+        self._number += 1
+        self._reports.add(_with_shared_names(report), self._number)
+        self._latest = max(self._latest, report.at)
+
+    @property
+    def _takes_reports(self) -> bool:
+        return takes_reports(self._log.state, self._log.leadership)
+
+    def _sweep(self) -> None:
+        """Drop the receipts of expired leaves, and those above the limit."""
+        now, kept = self._clock.now().timestamp(), self._most * 3 // 4
+        for key in [key for key, (_, each) in self._known.items() if each.not_after <= now]:
+            del self._known[key]
+        if len(self._known) > kept:
+            gone, floor = evicted((each for _, each in self._known.values()), kept, self._pods.in_use(now))
+            self._floor = max(self._floor, floor)
+            for each in gone:
+                del self._known[each.serial, each.holder]
+        self._pods.keep(lambda each: (each.serial, each.holder) in self._known)
+        self._tallies.expire(int(now))
+        self._order = list(self._known.values())
+        self._sweep_above = min(self._most, 2 * len(self._known) + _SWEEP_MIN)
+
+    def _latest_restore(self) -> tuple[int, int]:
+        if (index := self._log.state.restored_index) > self._restore[0]:
+            self._restore = index, epoch_seconds(self._clock)
+        return self._restore
+
+
+def _with_shared_names(report: Reported) -> Reported:
+    """Return a report whose names are in memory once."""
+    service, holder = intern(report.service), intern(report.holder)
+    return replace(report, service=service, holder=holder, roots=_shared(report.roots), path=_shared(report.path))
+
+
+@lru_cache(maxsize=256)
+def _shared(tags: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(map(intern, tags))

@@ -1,0 +1,42 @@
+"""The text of a holder keeps its released form, and no subject is read as syntax."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from caserver.server.holders.identity import UNKNOWN, Holder, Kind, read_holder
+
+SUBJECTS = st.lists(st.sampled_from(["on", "at", "of", "user", "/", "\n", ""]) | st.text(max_size=3)).map(" ".join)
+ADDRESSES = ["10.0.0.1", "::1 of at", "user 0", "user 0 of on"]
+PLACES = [*({"address": address} for address in ADDRESSES), *({"name": name} for name in ("a/b", "on", "at", "user"))]
+
+
+@given(SUBJECTS, st.sampled_from(PLACES))
+def test_any_subject_returns_from_the_text(subject, place):
+    holder = Holder(Kind.LOGIN, f"ci/{subject}", **place)
+
+    found = read_holder(holder.text)
+
+    assert (found, found.login, found.may_be_several) == (holder, ("ci", subject), "address" in place)
+
+
+def test_subjects_with_the_same_first_word_have_different_owners():
+    assert len({read_holder(f"login ci/Build Agent {number} at 10.0.0.1").owner for number in (1, 2)}) == 2
+
+
+@pytest.mark.parametrize(
+    ("text", "holder"),
+    [
+        ("host 1a", Holder(Kind.HOST, "1a")),
+        ("host 1a at ::1 of ca1", Holder(Kind.HOST, "1a", "::1 of ca1")),
+        ("token 2b on node-1", Holder(Kind.TOKEN, "2b", name="node-1")),
+        ("login ci/ at user 0", Holder(Kind.LOGIN, "ci/", "user 0")),
+        ("address user 0 of ca1", Holder(Kind.ADDRESS, "user 0 of ca1")),
+        ("caller on node-1", Holder(Kind.CALLER, name="node-1")),
+        ("pod 3c", Holder(Kind.POD, "3c")),
+        ("unknown holders", UNKNOWN),
+        ("", Holder(Kind.OTHER)),
+    ],
+)
+def test_the_stored_texts_stay(text, holder):
+    assert (read_holder(text), holder.text) == (holder, text)
