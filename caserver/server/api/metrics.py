@@ -21,7 +21,7 @@ from caserver.server.api.documents.servers import Readiness
 from caserver.server.authority.access.limits import SIZE_MAX
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance, servers
 from caserver.server.authority.dispatch import Dispatcher
-from caserver.server.holders.evidence import Finding
+from caserver.server.holders.findings import Finding
 from caserver.server.holders.reasons import FAILURES
 from caserver.server.node.leaf_cache import LeafCache
 from caserver.server.node.survey import Survey, Surveyor

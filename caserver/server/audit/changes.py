@@ -86,15 +86,31 @@ from caserver.server.state.stored.commands import (
     SetTrial,
 )
 from caserver.server.state.stored.federation import Partner
+from caserver.server.state.stored.holders import Steering
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.revocation_commands import (
+    BeginSteeredRevocation,
+    DismissProcesses,
+    KeepStranded,
+    SteerRevocation,
+)
 from caserver.server.state.stored.sealed import Sealed
 
 _LONG_LIST = 50  # items; of a longer list, a line shows only those that differ
 _LONG_TEXT = 4000  # characters; of a longer text, a line omits the first lines as far as they are unchanged
 # Leaves have their own lines. The other commands change no settings.
-ROUTINE = (IssueLeaves, IssueHeldLeaves, RecordSerials, ExpireLeaves, RestoreChunk, RestoreAbort, RaiseSequence)
+ROUTINE = (
+    IssueLeaves,
+    IssueHeldLeaves,
+    RecordSerials,
+    ExpireLeaves,
+    RestoreChunk,
+    RestoreAbort,
+    RaiseSequence,
+    KeepStranded,
+)
 
 _log = structlog.get_logger("caserver.audit")
 
@@ -120,6 +136,7 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((BeginChange, BeginReturn, ActivateRoot, AbortChange, EndCleanup), _Topic.CA),
     **dict.fromkeys((SetIntermediate, SetOwnIntermediate, SetPendingKey, SetCSR), _Topic.CA),
     **dict.fromkeys((PruneRoots, DistrustRoot, DropLinks, BeginRevocation, EndRevocation), _Topic.CA),
+    **dict.fromkeys((BeginSteeredRevocation, SteerRevocation, DismissProcesses), _Topic.CA),
     **dict.fromkeys((SetJWTSettings, AddJWTKeys, RenewService, SetTrial), _Topic.CA),
     **dict.fromkeys((ACLInitialize, RestoreCommit), _Topic.CLUSTER),
     **dict.fromkeys((RaiseLevel, SetACLMode), _Topic.MODES),
@@ -150,7 +167,8 @@ class _SealedSetting(Struct, frozen=True):
 def described(command: Command, before: CAState, after: CAState | None, comparer: SecretComparer) -> dict[str, object]:
     """Return the fields of the line about a command; ``after`` is None if the outcome is unknown."""
     subject = _subject(command)
-    fields: dict[str, object] = {"operation": type(command).__name__, **subject}
+    kind = BeginRevocation if isinstance(command, BeginRevocation) else type(command)  # scripts look for this name
+    fields: dict[str, object] = {"operation": kind.__name__, **subject}
     if request_id := getattr(command, "request_id", ""):
         fields["request_id"] = request_id
     if after is None:
@@ -210,15 +228,31 @@ def _ca_subject(command: Command) -> dict[str, Any]:
             return {"distrusted": root_id}
         case PruneRoots(root_ids=root_ids, request_id=request_id) if request_id:
             return {"withdrawn": root_ids}
-        case BeginRevocation(stolen=stolen, root_ids=root_ids):
-            barred = {"barred": _principal(stolen.login)} if stolen.bars_login and stolen.login else {}
-            return {"revoked": str(stolen), "roots": root_ids, **barred}
         case AbortChange(reason=reason):
             return {"reason": reason}
         case EndCleanup(root_id=root_id, epoch=epoch):
             return {"root": root_id, "epoch": str(epoch)}
         case _:
+            return _revocation_subject(command)
+
+
+def _revocation_subject(command: Command) -> dict[str, Any]:
+    match command:
+        case BeginRevocation(stolen=stolen, root_ids=root_ids):
+            barred = {"barred": _principal(stolen.login)} if stolen.bars_login and stolen.login else {}
+            course = _course(command.steering) if isinstance(command, BeginSteeredRevocation) else {}
+            return {"revoked": str(stolen), "roots": root_ids, **barred, **course}
+        case SteerRevocation(steering=steering):
+            return _course(steering)
+        case DismissProcesses(title=title, excusal=excusal):
+            return {"dismissed": title, "processes": len(excusal.ids)}
+        case _:
             return {}
+
+
+def _course(steering: Steering) -> dict[str, Any]:
+    settle = {} if steering.settle is None else {"settle": f"{steering.settle:g}s"}
+    return {"on_hold": steering.is_held, "skipped": len(steering.skip.ids), "delivered": steering.delivered, **settle}
 
 
 def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState) -> Mapping[str, object]:  # noqa: C901, PLR0911 - one case for each topic

@@ -17,6 +17,7 @@ from caserver.server.state.stored import commands as c
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, Stolen
+from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, DismissProcesses, SteerRevocation
 from caserver.server.state.views.hosts import bar_title
 
 # {it} is the name of the object. {saved} is "created" or "changed".
@@ -34,6 +35,9 @@ _WORDS: Mapping[type[c.Command], str] = {
     c.DistrustRoot: "marked an old root as compromised",
     c.DropLinks: "removed cross-signed certificates from the chains",
     c.BeginRevocation: "revoked {it}",
+    BeginSteeredRevocation: "revoked {it}",
+    SteerRevocation: "let the revocation go on",
+    DismissProcesses: "dismissed {it}",
     c.EndRevocation: "finished the revocation",
     c.Reseal: "sealed the stored keys with the new cluster secret",
     c.RestoreCommit: "restored a backup",
@@ -101,6 +105,8 @@ def summary_of_peer(fields: Mapping[str, object]) -> Summary | None:
 def _words(command: c.Command, before: CAState) -> str:
     """Return the words for a command. Some commands can also do the opposite of their usual effect."""
     match command:
+        case SteerRevocation() if command.steering.is_held:
+            return "put the revocation on hold"
         case c.SetDenied(denied=True):
             return "denied new leaves to service {it}"
         case c.ActivateRoot() if not before.roots:
@@ -137,6 +143,8 @@ def _public_name(command: c.Command) -> str:
     match command:
         case c.BeginRevocation() if command.stolen.kind in {"service", "all"}:
             return str(command.stolen)
+        case DismissProcesses():
+            return command.title
         case c.SetDenied() | c.SetServiceGrant() | c.RenewService():
             return command.service
         case c.AddPartner() | c.SetPartnerServices() | c.RemovePartner() | c.RefreshPartner():

@@ -55,6 +55,7 @@ from caserver.server.authority.post_quantum.chains import TrialChains
 from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.post_quantum.trials import Trials
 from caserver.server.authority.restoration import Restoration
+from caserver.server.authority.rotation.dismissals import Dismissals
 from caserver.server.authority.rotation.former_roots import FormerRoots, complete_id
 from caserver.server.authority.rotation.intent import AnyChange, check_index
 from caserver.server.authority.rotation.preparation import Preparation
@@ -90,6 +91,7 @@ from caserver.server.operations.ca import (
     Plan,
     ReadCleanups,
     ReadForecast,
+    ReadRevocation,
     RenewIntermediate,
     Revoke,
     RotateRoot,
@@ -109,6 +111,7 @@ from caserver.server.operations.grants import ChangeGrant, ChangeKeyGrant, Renew
 from caserver.server.operations.jwts import SignJWT
 from caserver.server.operations.pods import SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
+from caserver.server.operations.revocation import DismissHolders
 from caserver.server.operations.table import Handlers
 from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
@@ -262,6 +265,7 @@ class Authority:
             SignJWT: self._jwts.sign,
             SignForClients: self._sign_for_clients,
             ReadCleanups: self._cleanups.read,
+            ReadRevocation: self._revocations.read,
             ReadForecast: self._read_forecast,
             AdmitRestore: self._restoration.admit,
             **self._refresh.handlers,
@@ -280,6 +284,7 @@ class Authority:
             ShortenChains: self._change_root,
             WithdrawRoot: self._change_root,
             Revoke: self._revocations.revoke,
+            DismissHolders: Dismissals(census=census, clock=clock).dismiss,
             AbandonCleanup: self._cleanups.abandon,
             **self._restoration.write_handlers,
             **partners.write_handlers,
@@ -501,7 +506,9 @@ class Authority:
             self._retry_now.set()
         return await self._rotation.change(write, request)
 
-    async def _change_root(self, write: Write, request: DistrustRoot | ShortenChains | WithdrawRoot) -> Plan:
+    async def _change_root(
+        self, write: Write, request: DistrustRoot | ShortenChains | WithdrawRoot, *, has_waited: bool = False
+    ) -> Plan:
         await self._log.barrier()  # a stale state may have another active root
         state = self._log.state
         request = structs.replace(request, root_id=complete_id(state, request.root_id))
@@ -511,10 +518,12 @@ class Authority:
                 return await self._change(write, request)
             check_index(state, request.cas, 0)
         self.clock_guard.require()
-        return await self._former_roots.change(write, request)
+        return await self._former_roots.change(write, request, has_waited=has_waited)
 
     async def _take_step(self, write: Write, step: Step) -> Plan:
-        return await (self._change(write, step) if isinstance(step, RotateRoot) else self._change_root(write, step))
+        if isinstance(step, RotateRoot):
+            return await self._change(write, step)
+        return await self._change_root(write, step, has_waited=True)
 
     async def _make_csr(self, write: Write, request: MakeCSR) -> CSRMade:
         await self._reach.transfer_leadership_if_key_fails()

@@ -84,7 +84,7 @@ class Write:
     def step(self, request: Request[Any], request_id: str) -> Write:
         """Return a further write of the same caller, for a request that consists of several."""
         caller = replace(self.caller, request_id=request_id)
-        return Write(caller, request, log=self._log, gate=self._gate, clock=self._clock)
+        return type(self)(caller, request, log=self._log, gate=self._gate, clock=self._clock)
 
     def record_in(self, state: CAState) -> RequestRecord | None:
         """Return the record that this request has left in ``state``; None if it has had no effect."""
@@ -121,6 +121,13 @@ class Write:
         if self._request.operation.writes is not Writes.LOGIN:
             return False
         return self._clock.monotonic() < self._log.leadership.fresh_until
+
+
+class OwnWrite(Write):
+    """A write by which the leader carries out a stored order of an operator."""
+
+    def admit(self) -> None:
+        """Do nothing: the order was checked when it was stored, and it outlasts the token of its caller."""
 
 
 class Attempt:

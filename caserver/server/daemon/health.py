@@ -20,7 +20,7 @@ from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, Raft
-from caserver.server.state.machine.revocation import is_unfinished
+from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.machine.sealing import keys_in_state
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lifecycle import leader_of
@@ -171,10 +171,17 @@ def _unlisted(leadership: Leadership) -> str:
 
 def trust_problems(state: CAState) -> list[Problem]:
     """Report an unfinished revocation, and each distrusted root that is still in the trust bundle."""
-    unfinished = "services still accept stolen leaves; run: caserver connect ca revoke -continue"
+    unfinished = f"services still accept stolen leaves; {_way_on(state)}"
     found = [("RevocationUnfinished", unfinished)] if is_unfinished(state) else []
     reason = "proxies still trust a root whose key is compromised; run: caserver connect ca withdraw"
     return found + [("RootDistrusted", f"{reason} {root.id}") for root in state.roots if root.distrusted_at is not None]
+
+
+def _way_on(state: CAState) -> str:
+    course = course_of(state)
+    if course and not course.is_held:
+        return "the leader finishes the revocation when the holders have followed; see: caserver connect ca status"
+    return f"{'the revocation is on hold; ' if course else ''}run: caserver connect ca revoke -continue"
 
 
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:

@@ -14,17 +14,22 @@ from math import ceil, inf
 from operator import attrgetter
 from typing import Protocol
 
-from msgspec import Struct, field
+from msgspec import field
 from msgspec.structs import replace
 
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
+from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
+from caserver.server.holders.doubts import Doubts
+from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder, Kind, read_holder, read_ledger_name
 from caserver.server.holders.pods import PodReceipt, named_signers
+from caserver.server.holders.presence import Coverage, Presence, Sighting
+from caserver.server.holders.processes import Processes
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import Goal, LostReport, Reported
+from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
@@ -43,32 +48,14 @@ AFTER_RESTORE = (
 _Key = tuple[str, Holder]  # with the service first
 
 
-class Holding(Struct, frozen=True, gc=False):
-    """One holder of one service."""
+class Census(Doubts):
+    """All holders, and those that depend on former roots. Unless noted, the dictionaries are by service."""
 
-    service: str
-    holder: Holder  # a host has no address unless its key is shared
-    name: str  # for operators
-    leaf: Receipt  # the last one that it got
-    reports: tuple[Reported, ...] = ()  # the latest first
-    has_receipt: bool = True  # otherwise only the ledger knows of the leaf, and a report or receipt is due
-    last_contact: int = 0  # epoch seconds
-    host_id: str = ""
-
-
-class Census(Struct):
-    """All holders, and those that depend on former roots. The dictionaries but ``unlisted`` are by service."""
-
-    holdings: list[Holding] = field(default_factory=list)  # without the deleted ones
+    holdings: list[Holding] = field(default_factory=list)  # without those that are deleted or gone
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> its leaf under a former root
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
-    unknown: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # root ID -> a leaf of unknown holders
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
-    unlisted: dict[str, str] = field(default_factory=dict)  # root ID -> why the ledger lacks leaves under it
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
-    clones: dict[tuple[str, str], str] = field(
-        default_factory=dict
-    )  # service, root ID -> the host that makes it unknown
     deleted_accounts: dict[str, set[Holder]] = field(default_factory=dict)  # root ID -> deleted holders of its leaves
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
@@ -81,6 +68,11 @@ class Census(Struct):
     remembered_from: float = inf  # index of the first leaf that the servers have in memory
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
     is_offer_read: bool = False  # another caserver has lately fetched the roots
+    under_active: Doubts = field(default_factory=Doubts)  # they will matter in the next change
+    gone: list[Holding] = field(default_factory=list)  # holders with a process that is gone
+    hosts: dict[str, Sighting] = field(default_factory=dict)  # by ID; without hosts of which nothing is known
+    coverage: Coverage = field(default_factory=Coverage)
+    presence_lasts: float = inf  # seconds until time alone may change the presence of a holder
 
     @property
     def awaits_reports(self) -> bool:
@@ -97,20 +89,14 @@ class Census(Struct):
         return {account for root_id in root_ids for account in self.deleted_accounts.get(root_id, ())}
 
     def doubt(self, root_ids: Collection[str] = ()) -> str:
-        """Return why further holders may depend on these roots, by default on any; empty if all are known."""
-        reasons = sorted({why for root_id, why in self.unlisted.items() if not root_ids or root_id in root_ids})
-        unknown = ((service, root_id) for service, leaves in self.unknown.items() for root_id in leaves)
-        causes = {self.clones.get(each, "") for each in unknown if not root_ids or each[1] in root_ids}
-        if hosts := sorted(causes - {""}):
-            reasons.append(
-                f"several machines at one address use the key of host {', '.join(hosts[:_NAMED_MAX])}; "
-                "give each of them a new join string, then delete that host"
-            )
-        if "" in causes:
-            reasons.append(
-                "some leaves have no record of their holders, as after a server failure; the log names only the senders "
-                f"of CSRs, and only from cluster level {HOLDERS_LEVEL} on"
-            )
+        """Return why further holders may depend on these former roots, by default on any; empty if all are known."""
+        return self._with_pods(self.reasons(root_ids))
+
+    def next_doubt(self) -> str:
+        """Return the same for all roots after a further rotation."""
+        return self._with_pods([*dict.fromkeys([*self.reasons(), *self.under_active.reasons()])])
+
+    def _with_pods(self, reasons: list[str]) -> str:
         if reasons and self.pod_renewal:
             minutes = ceil(self.pod_renewal / 60)
             reasons.append(f"restart all pods from before the rotation, or wait until {minutes} min after it")
@@ -127,6 +113,7 @@ class Census(Struct):
         restored_at: int,
         now: int,
         complete: Collection[str] = (),
+        contacts: Iterable[Attendance] = (),
     ) -> Iterator[None]:
         """Fill a census that has only the facts of pods and of this server; yields after every few milliseconds of work.
 
@@ -136,11 +123,14 @@ class Census(Struct):
         count = _Count(self, state, now)
         yield from count.read_receipts(receipts, heard)
         yield from count.read_ledger(complete)
+        yield from count.read_stranded()
+        yield from count.read_contacts(contacts)
         count.note_restore(restored_at)
         is_exact = not (self.restored or self.unlisted) and all(root.id in complete for root in state.roots)
         yield from count.read_reports(reports, is_exact=is_exact)
         yield from count.sort()
         count.note_missing_hosts()
+        count.note_presence()
 
 
 class _Count:
@@ -149,14 +139,17 @@ class _Count:
     def __init__(self, census: Census, state: CAState, now: int) -> None:
         self._census, self._state, self._now = census, state, now
         self._active: str = state.active_root.id if state.active_root else ""
-        self._former = {root.id for root in state.roots if not root.active}
+        self._listed = {root.id for root in state.roots}
         self._renamed = successors(state.acl)
+        self._processes = Processes(state, census.coverage, self._renamed, now)
+        self._remembered = set[tuple[_Key, int]]()  # with the index of each leaf under a root that has left
         self._holders: dict[str, tuple[Holder, str]] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         self._latest = dict[_Key, Receipt]()
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
+        self._stranded = dict[_Key, Receipt]()  # of holders that do not report
         self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
         self._first_orders = dict[tuple[_Key, str], float]()  # the time of the earliest of those
         self._transient = set[_Key]()  # have such a leaf, which ends with its process
@@ -170,6 +163,8 @@ class _Count:
             key = self._key(each)
             if not each.cache or (not each.holder and each.cache in heard):
                 self._accounted[each.index, each.service] += 1
+            if each.root_id not in self._listed:
+                self._remembered.add((key, each.index))
             is_over = each.not_after <= self._now and each.root_id != active  # an earlier leaf may live longer
             if each.is_held and not (is_over or isinstance(each, PodReceipt)) and each.at >= latest.get(key, each).at:
                 latest[key] = each
@@ -198,8 +193,34 @@ class _Count:
             if done % _AT_ONCE == 0:
                 yield
         for root_id, hours in missing.items():
-            if root_id != self._active and not all(hour_is_over(hour, now) for hour in +hours):
-                self._census.unlisted[root_id] = "the ledger is full and has dropped leaves"
+            if not all(hour_is_over(hour, now) for hour in +hours):
+                self._doubts(root_id).unlisted[root_id] = "the ledger is full and has dropped leaves"
+
+    def read_stranded(self) -> Iterator[None]:
+        """Add the holders that a withdrawal has left behind, unless the servers still have their receipts."""
+        for done, kept in enumerate(self._state.stranded or (), 1):
+            holder, reporter = read_ledger_name(kept.holder)
+            at = kept.seen_at
+            leaf = Receipt(kept.service, 0, kept.root_id, kept.index, at, kept.not_after, holder, "", at, at)
+            key = kept.service, self._merged(holder)[0]
+            is_known = kept.root_id in self._listed or (key, kept.index) in self._remembered
+            if kept.not_after > self._now and not is_known:
+                if reporter:
+                    self._note_recorded(key, leaf, reporter)
+                else:
+                    self._stranded[key] = leaf
+            if done % _AT_ONCE == 0:
+                yield
+
+    def read_contacts(self, contacts: Iterable[Attendance]) -> Iterator[None]:
+        """Find out which processes are connected."""
+        for done, record in enumerate(contacts, 1):
+            self._processes.add(record)
+            if done % _AT_ONCE == 0:
+                yield
+
+    def _doubts(self, root_id: str) -> Doubts:
+        return self._census.under_active if root_id == self._active else self._census
 
     def _note_unannounced(self, batch: HeldBatch) -> None:
         for service, (holder, reporter) in zip(batch.services, map(read_ledger_name, batch.holders), strict=False):
@@ -219,19 +240,21 @@ class _Count:
         key = self._key(leaf)
         if reporter == TRANSIENT:
             self._transient.add(key)
-            return
-        for found in (self._recorded, *([self._recorded_old] if batch.root_id != self._active else [])):
+        else:
+            self._note_recorded(key, leaf, reporter)
+
+    def _note_recorded(self, key: _Key, leaf: Receipt, reporter: str) -> None:
+        for found in (self._recorded, *([self._recorded_old] if leaf.root_id != self._active else [])):
             found[key] = max(leaf, found.get(key, leaf), key=attrgetter("index"))
         if reporter:
             self._announced[key, reporter] = max(
                 leaf, self._announced.get((key, reporter), leaf), key=attrgetter("index")
             )
-            self._first_orders[key, reporter] = min(at, self._first_orders.get((key, reporter), at))
+            self._first_orders[key, reporter] = min(leaf.at, self._first_orders.get((key, reporter), inf))
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
-        if batch.root_id != self._active:
-            leaves = self._census.unknown.setdefault(service, {})
-            leaves[batch.root_id] = max(batch, leaves.get(batch.root_id, batch), key=attrgetter("index"))
+        leaves = self._doubts(batch.root_id).unknown.setdefault(service, {})
+        leaves[batch.root_id] = max(batch, leaves.get(batch.root_id, batch), key=attrgetter("index"))
 
     def note_restore(self, restored_at: int) -> None:
         """Find the roots that may have signed leaves after the restored backup.
@@ -244,17 +267,17 @@ class _Count:
             if root.create_index <= state.restored_index and self._now < restored_at + root.leaf_ttl_max:
                 census.restored.add(root.id)
                 is_open = census.pod_renewal or root.create_index == TAKEN_OVER or state.level < HOLDERS_LEVEL
-                if is_open and not root.active:
-                    census.unlisted[root.id] = (
+                if is_open:
+                    self._doubts(root.id).unlisted[root.id] = (
                         "leaves of Consul, or from after the restored backup, are not in the ledger"
                     )
 
     def note_missing_hosts(self) -> None:
         """Find the hosts that ran before the restored backup, and have not called since. They may have renewed their leaves."""
         census, state = self._census, self._state
-        if not (roots := census.restored - {self._active, *census.unlisted}):
+        if not (roots := census.restored - {*census.unlisted, *census.under_active.unlisted}):
             return
-        known = {each.host_id for each in census.holdings}
+        known = {holding.host_id for holding in (*census.holdings, *census.gone)}
         missing = [
             f"{host_title(host)} (last contact: {format_time(host.proved_at)})"
             for host in state.acl.hosts.values()
@@ -264,7 +287,16 @@ class _Count:
         if missing:
             hosts = first_few(sorted(missing), _NAMED_MAX)
             why = f"these hosts may have leaves from after the restored backup, so start their agents or delete them: {hosts}"
-            census.unlisted |= dict.fromkeys(roots, why)
+            for root_id in roots:
+                self._doubts(root_id).unlisted[root_id] = why
+
+    def note_presence(self) -> None:
+        """Add the hosts that are in contact without being holders, and note for how long all this holds."""
+        census = self._census
+        for host_id, sighting in self._processes.sightings.hosts.items():
+            census.hosts.setdefault(host_id, census.coverage.checked(sighting, self._now))
+        is_passing = self._processes.is_fleeting or not census.coverage.is_whole
+        census.presence_lasts = min(census.coverage.known_in or inf, LINGER if is_passing else inf)
 
     def read_reports(self, reports: Iterable[Reported], *, is_exact: bool) -> Iterator[None]:
         """Give each holder its reports. ``is_exact``: all leaves are known, so a caller without a leaf is no holder.
@@ -289,8 +321,8 @@ class _Count:
         self._note_transients()
 
     def _accounts_with_leaves(self) -> set[_Key]:
-        """Return service and account of each holder with a receipt."""
-        return {(service, holder.owner) for service, holder in self._latest}
+        """Return service and account of each holder with a leaf."""
+        return {(service, holder.owner) for service, holder in (*self._latest, *self._recorded)}
 
     def _stand_ins(self) -> Iterator[LostReport]:
         """Yield a report for each agent that only the ledger knows, so that a restart of all servers hides no stopped agent."""
@@ -313,7 +345,7 @@ class _Count:
         """Return whether the sender of a report still holds a leaf. ``with_leaves`` is None unless all leaves are known."""
         if report.is_void or report.not_after <= self._now:
             return False
-        return with_leaves is None or (report.service, holder.owner) in with_leaves
+        return with_leaves is None or note_of(report) == Note.NO_LEAF or (report.service, holder.owner) in with_leaves
 
     def _since_first_order(self, report: Reported, holder: Holder) -> Reported:
         """Date a reporter back to its first order, so that it does not pass for the successor of an agent that ran beside it."""
@@ -327,19 +359,31 @@ class _Count:
         census.has_transients = bool(self._transient)
 
     def sort(self) -> Iterator[None]:
-        """Enter each holder as moved, behind or deleted."""
-        state = self._state
-        deleted = DeletedCallers(state)
-        for done, key in enumerate(self._latest | self._recorded | self._reports, 1):
-            for holding in () if has_left(state, key[1].text) else self._holdings(key):
-                leaf = holding.leaf
-                old = self._old_leaf(holding)
-                if deleted.got(leaf) or lacks_service(state, *key):
-                    self._note_deleted(holding, old)
-                else:
-                    self._note_holder(holding, old)
+        """Enter each holder as moved, behind, gone or deleted."""
+        deleted = DeletedCallers(self._state)
+        for done, key in enumerate(self._latest | self._recorded | self._reports | self._stranded, 1):
+            for holding in self._holdings(key):
+                if deleted.got(holding.leaf) or (not holding.reports and lacks_service(self._state, *key)):
+                    self._note_deleted(holding, self._old_leaf(holding))
+                elif (present := self._without_gone(holding)) is not None:
+                    self._note_holder(present, self._old_leaf(present))
             if done % _AT_ONCE == 0:
                 yield
+
+    def _without_gone(self, holding: Holding) -> Holding | None:
+        """Count the processes that are gone, and return the holder without them; None if no process is left."""
+        hosts = self._census.hosts
+        if holding.host_id and has_left(self._state, holding.holder.text):
+            self._census.gone.append(holding)
+            return None
+        for process in holding.serving if holding.host_id else ():
+            hosts[holding.host_id] = process.sighting.joined(hosts.get(holding.host_id))
+        left = tuple(process for process in holding.processes if process.sighting.presence is not Presence.GONE)
+        if len(left) == len(holding.processes):
+            return holding
+        self._census.gone.append(holding)
+        reports = tuple(process.report for process in left if process.report)
+        return replace(holding, processes=left, reports=reports) if left else None
 
     def _note_deleted(self, holding: Holding, old: LeafBatch | None) -> None:
         if old is not None:
@@ -352,7 +396,7 @@ class _Count:
         census, key, leaf = self._census, (holding.service, holding.holder), holding.leaf
         if holding.reports or leaf.not_after > self._now:
             census.holdings.append(holding)
-            census.lost += (each for each in holding.reports if isinstance(each, LostReport))
+            census.lost += (report for report in holding.running if isinstance(report, LostReport))
         if old is not None:
             census.behind.setdefault(holding.service, {})[holding.name] = old
         elif holding.reports or holding.has_receipt:
@@ -363,24 +407,51 @@ class _Count:
 
     def _holdings(self, key: _Key) -> Iterator[Holding]:
         """Yield the holder of a key. A program that reads the cache of a server counts apart from one that reports."""
-        (service, holder), reports = key, tuple(self._reports.get(key, ()))
-        got, old = self._latest.get(key), self._recorded_old.get(key)
+        reports = tuple(self._reports.get(key, ()))
+        got = self._latest.get(key)
+        stranded = self._stranded.get(key)
+        if stranded is not None and not self._has_fetched_since(key, stranded):
+            yield self._holding(key, stranded)
+        if not (got or reports or key in self._recorded):
+            return
         leaf = got or self._recorded.get(key) or _claimed(reports[0], self._active)
-        if got is not None and old is not None and old.index > got.index:
+        if got is not None and (old := self._recorded_old.get(key)) is not None and old.index > got.index:
             leaf = old
         has_receipt = leaf is got
         if key in self._recorded and not has_receipt:
             self._census.recorded.append(leaf)
             # A later leaf would have a receipt if it had been sent.
             has_receipt = self._unannounced[key] == leaf.index < self._census.remembered_from
+        if reports and leaf.cache:
+            yield self._holding(key, leaf)
+        yield self._holding(key, leaf, reports, has_receipt=has_receipt)
+
+    def _has_fetched_since(self, key: _Key, leaf: Receipt) -> bool:
+        """Return whether a holder has got a later leaf, in place of one that it has never reported on."""
+        later = self._latest.get(key) or self._recorded.get(key)
+        return later is not None and later.index > leaf.index
+
+    def _holding(
+        self, key: _Key, leaf: Receipt, reports: tuple[Reported, ...] = (), *, has_receipt: bool = True
+    ) -> Holding:
+        service, holder = key
         host = self._state.acl.host(holder.host_id) if holder.host_id else None
         name = (replace(holder, account=host_title(host)) if host else holder).text
-        name = leaf.pod.title if isinstance(leaf, PodReceipt) else name
-        times = int(leaf.at), host.proved_at if host else 0, *(each.seen_at for each in reports)
-        contact = min(self._now, max(times))
-        if reports and leaf.cache:
-            yield Holding(service, holder, name, leaf, (), last_contact=contact, host_id=host.id if host else "")
-        yield Holding(service, holder, name, leaf, reports, has_receipt, contact, host.id if host else "")
+        finder = self._processes
+        return Holding(
+            service=service,
+            holder=holder,
+            name=leaf.pod.title if isinstance(leaf, PodReceipt) else name,
+            leaf=leaf,
+            reports=reports,
+            has_receipt=has_receipt,
+            last_contact=min(
+                self._now, max(int(leaf.at), host.proved_at if host else 0, *(report.seen_at for report in reports))
+            ),
+            host_id=host.id if host else "",
+            processes=tuple(finder.of_reports(holder, reports)) if reports else (finder.of_receipt(holder, leaf),),
+            is_ephemeral=host is not None and host.is_ephemeral,
+        )
 
     @cached_property
     def _goal(self) -> Goal:
@@ -391,7 +462,7 @@ class _Count:
         leaf = holding.leaf
         if not holding.reports:
             return None if leaf.root_id == self._active else leaf.batch
-        report = next(filter(self._goal.lacking, self._goal.running(holding.reports, self._now)), None)
+        report = next(filter(self._goal.lacking, holding.running), None)
         if report is None:
             return None
         former = [root.id for root in sorted(self._state.roots, key=lambda root: -root.epoch) if not root.active]
@@ -402,9 +473,9 @@ class _Count:
     def _key(self, leaf: Receipt) -> _Key:
         """Return service and holder of a leaf. Machines that share key and address cannot be told apart."""
         holder, clones = self._merged(leaf.holder)
-        if clones and leaf.root_id in self._former and leaf.not_after > self._now:
-            self._census.unknown.setdefault(leaf.service, {})[leaf.root_id] = leaf.batch
-            self._census.clones[leaf.service, leaf.root_id] = clones
+        if clones and leaf.root_id in self._listed and leaf.not_after > self._now:
+            self._note_unknown(leaf.service, leaf.batch)
+            self._doubts(leaf.root_id).clones[leaf.service, leaf.root_id] = clones
         return leaf.service, holder
 
     def _merged(self, text: str) -> tuple[Holder, str]:

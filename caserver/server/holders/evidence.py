@@ -6,43 +6,34 @@ It only tells a holder that is still moving from one that is silent.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from math import ceil, inf
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle, tag_of_id
-from caserver.server.holders.census import Census, Holding
+from caserver.server.holders.census import Census
+from caserver.server.holders.excusals import is_skipped
+from caserver.server.holders.findings import Finding, FullFinding, in_order
+from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
-from caserver.server.holders.reported import GRACE, Goal, Reported, RevocationStep
+from caserver.server.holders.reported import GRACE, Goal, Note, Reported, RevocationStep, note_of
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.value import Value
 from caserver.server.state.views.partner_views import POLLED_WITHIN, lacks_root, may_poll, may_trust, trusts_withdrawn
 
 _HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 ALL_SERVICES = "(all)"  # in the place of the service of a partner
 
-_Lagging = tuple[Reported, RevocationStep]  # a report, and the first step that it lacks
-
-
-class Finding(Value, frozen=True, array_like=True):
-    """A holder that is behind, or that reports a failure."""
-
-    service: str
-    holder: str
-    reason: str  # a key of ``reasons.WORDS``
-    is_behind: bool = True
-    last_contact: int = 0  # epoch seconds; 0: unknown
-    due_at: int = 0  # when it will move by itself, if that is planned
-    host_id: str = ""
+_Lagging = tuple[Process, Reported, RevocationStep]  # with its report, and the first step that it lacks
+_Found = list[tuple[Holder, FullFinding]]
 
 
 class Timing(Struct, frozen=True):
@@ -75,20 +66,23 @@ class Evidence(Struct):
     written: int = 0  # the goal is in files
     unable: int = 0  # they cannot report, and nothing shows that they are behind
     unchecked: int = 0  # of all three kinds: they have files, and their program may have loaded nothing
-    findings: list[Finding] = field(default_factory=list)  # callers take turns, so that none displaces the others
+    findings: list[FullFinding] = field(default_factory=list)  # behind or failing; all lists are ``in_order``
     moving: int = 0  # behind, but without a failure and still in time
     moving_reporters: int = 0  # those of them that will confirm
-    awaited: int = 0  # behind, and able to confirm or to be confirmed
+    awaited: int = 0  # behind, not skipped, and able to confirm or to be confirmed
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
-    cut_off: list[str] = field(default_factory=list)  # holders that an earlier withdrawal has left behind
-    taken_over: list[str] = field(default_factory=list)  # holders with an agent that is behind, and has a successor
-    unattended: list[str] = field(default_factory=list)  # those of them whose successor is at another place
+    verified: int = 0  # of the confirmed ones: the roots were seen in each program
+    unverified: list[FullFinding] = field(default_factory=list)  # nothing waits for them, but nobody has seen that
+    cut_off: list[FullFinding] = field(default_factory=list)  # by an earlier withdrawal
+    blockers: list[FullFinding] = field(default_factory=list)  # they stop a revocation until an operator acts
+    away: list[FullFinding] = field(default_factory=list)
+    unsure: int = 0  # their presence is unknown
     reporting_hosts: set[str] = field(default_factory=set)  # IDs; "" stands for all reporting holders that are no hosts
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
 
     @property
-    def behind(self) -> list[Finding]:
+    def behind(self) -> list[FullFinding]:
         """The findings of holders that lack the goal."""
         return [each for each in self.findings if each.is_behind]
 
@@ -98,15 +92,37 @@ class Evidence(Struct):
 
 
 def weigh(state: CAState, census: Census, goal: Goal, timing: Timing, *, going: Collection[str] = ()) -> Evidence:
-    """Judge all holders. ``going`` are the IDs of the roots that leave now, also if they have just left."""
-    scale, found = _Scale(state, goal, timing, going), list[tuple[Holder, Finding]]()
+    """Judge all holders. ``going`` are the IDs of the roots that leave now, also if they have just left.
+
+    Without them, the blockers are those of a revocation that would begin now.
+    """
+    scale = _Scale(state, census, goal, timing, going)
     for holding in census.holdings:
-        finding = scale.by_reports(holding) if holding.reports else scale.by_receipt(holding)
-        if finding is not None:
-            found.append((holding.holder.owner, finding))
-    scale.evidence.findings = _in_turns(found)
-    scale.evidence.has_unseen |= census.has_gaps
-    return scale.evidence
+        scale.add(holding)
+    return scale.result()
+
+
+def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bool = False) -> FullFinding:
+    """Return a finding about one process of a holder."""
+    is_skippable = process.is_away and not process.last_failure
+    return FullFinding(
+        service=holding.service,
+        holder=holding.name,
+        reason=reason,
+        is_behind=is_behind,
+        last_contact=_last_contact(holding, process),
+        host_id=holding.host_id,
+        presence="" if isinstance(holding.leaf, PodReceipt) else process.sighting.presence,
+        last_failure=process.last_failure,
+        is_skippable=is_skippable,
+        is_vanished=is_skippable and holding.is_ephemeral,
+    )
+
+
+def _last_contact(holding: Holding, process: Process) -> int:
+    """The contact of another process does not show that this one is alive."""
+    own = process.sighting.last_at
+    return max(own, holding.last_contact) if holding.serving == [process] else own
 
 
 def are_confirmed(running: Iterable[Reported]) -> bool:
@@ -116,7 +132,7 @@ def are_confirmed(running: Iterable[Reported]) -> bool:
 
 def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing, delivered: Collection[str]) -> None:
     """Add the partners that may trust this cluster. The operator has given a new file to the ``delivered`` ones."""
-    found = list[Finding]()
+    found = list[FullFinding]()
     for partner in filter(may_trust, partners_of(state)):
         evidence.has_unseen = True  # its hosts report to its own servers
         if (finding := _of_partner(state, partner, goal, timing, delivered)) is None:
@@ -128,7 +144,7 @@ def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing,
             evidence.undelivered.append(partner.trust_domain)
         else:
             evidence.moving += timing.waited < RENEW_WINDOW_MIN + GRACE
-    evidence.findings = [*found, *evidence.findings]
+    evidence.findings = sorted([*found, *evidence.findings], key=lambda finding: finding.reason not in FAILURES)
 
 
 def unable_partners(state: CAState, findings: Iterable[Finding]) -> tuple[str, ...]:
@@ -143,152 +159,185 @@ def _title(partner: Partner) -> str:
 
 def _of_partner(
     state: CAState, partner: Partner, goal: Goal, timing: Timing, delivered: Collection[str]
-) -> Finding | None:
+) -> FullFinding | None:
     name = _title(partner)
     if partner.endpoint.profile == "file":
-        return None if partner.trust_domain in delivered else Finding(ALL_SERVICES, name, Reason.PARTNER_FILE)
+        return None if partner.trust_domain in delivered else FullFinding(ALL_SERVICES, name, Reason.PARTNER_FILE)
     if not (lacks_root(state, partner) or (goal.step is RevocationStep.WITHDRAW and trusts_withdrawn(state, partner))):
         return None
     left = ceil(POLLED_WITHIN - timing.waited) if may_poll(partner) else 0
-    return Finding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0)
+    return FullFinding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0)
 
 
 class _Scale:
     """Judges one holder after the other, and counts them."""
 
-    def __init__(self, state: CAState, goal: Goal, timing: Timing, going: Collection[str]) -> None:
-        self._goal, self._timing = goal, timing
-        self._past = frozenset(map(tag_of_id, withdrawn_ids(state).difference(going) if going else ()))
+    def __init__(self, state: CAState, census: Census, goal: Goal, timing: Timing, going: Collection[str]) -> None:
+        self._state = state
+        self._goal = goal
+        self._timing = timing
+        self._is_leaving = bool(going)
+        self._has_skips = bool(state.revocation and not set(going).isdisjoint(state.revocation.root_ids))
+        self._is_ahead = not going or goal.active in map(tag_of_id, going)  # the rotation has yet to come
+        self._may_reconnect = census.coverage.known_in > 0
+        self._past = frozenset(map(tag_of_id, withdrawn_ids(state).difference(going)))
         known = withdrawn_ids(state).union(root.id for root in state.roots)
         self._known = frozenset(map(tag_of_id, known)) if state.restored_index else None
-        self.evidence = Evidence()
+        self._evidence = Evidence(has_unseen=census.has_gaps)
+        self._findings: _Found = []
+        self._unverified: _Found = []
+        self._cut_off: _Found = []
+        self._blockers: _Found = []
+        self._away: _Found = []
 
-    def by_receipt(self, holding: Holding) -> Finding | None:
+    def result(self) -> Evidence:
+        """Return the evidence about all holders so far."""
+        return replace(
+            self._evidence,
+            findings=in_order(self._findings),
+            unverified=in_order(self._unverified),
+            cut_off=in_order(self._cut_off),
+            blockers=in_order(self._blockers),
+            away=in_order(self._away),
+        )
+
+    def add(self, holding: Holding) -> None:
+        """Judge a holder. Its peers refuse a process that has only withdrawn roots, so no change waits for that one."""
+        counted = [process for process in holding.processes if self._counts(holding, process)]
+        self._note_presence(holding, counted)
+        current = [process for process in counted if not self._has_only_past_roots(holding, process)]
+        if cut_off := next((process for process in counted if process not in current), None):
+            self._cut_off.append((holding.holder, self._of_cut_off(holding, cut_off)))
+        judged = current if self._is_leaving else counted
+        if not judged:
+            self._evidence.unable += bool(counted)
+            return
+        finding = self._by_reports(holding, judged) if holding.reports else self._by_receipt(holding, judged[0])
+        if finding is not None:
+            self._findings.append((holding.holder, finding))
+        if (blocker := self._blocker(holding, current, finding)) is not None:
+            self._blockers.append((holding.holder, blocker))
+
+    def _counts(self, holding: Holding, process: Process) -> bool:
+        """Return whether a process serves the service. If it does not, its program may keep the old roots, so name it."""
+        if not (process.retired and process.report):
+            return True
+        step = self._goal.lacking(process.report)
+        if step is not None and process.may_run and self._is_in_time(step):
+            return True
+        if step is not None:
+            self._unverified.append((holding.holder, finding_of(holding, process, process.retired)))
+        return False
+
+    def _note_presence(self, holding: Holding, processes: Sequence[Process]) -> None:
+        absent = [process for process in processes if process.id]
+        if away := next((process for process in absent if process.is_away), None):
+            finding = replace(finding_of(holding, away, Reason.AWAY), is_skipped=self._is_skipped(away))
+            self._away.append((holding.holder, finding))
+        elif absent:
+            self._evidence.unsure += 1
+
+    def _has_only_past_roots(self, holding: Holding, process: Process) -> bool:
+        roots = process.report.roots if process.report else (tag_of_id(holding.leaf.root_id),)
+        return bool(roots) and self._past.issuperset(roots)
+
+    def _of_cut_off(self, holding: Holding, process: Process) -> FullFinding:
+        reason = self._failure(process) or (Reason.SILENT if process.report else Reason.NO_NEW_LEAF)
+        return self._behind(holding, process, reason)
+
+    def _by_receipt(self, holding: Holding, process: Process) -> FullFinding | None:
         """Judge a holder by the last leaf that it got."""
-        evidence, timing, root = self.evidence, self._timing, tag_of_id(holding.leaf.root_id)
-        if root in self._past:
-            self._cut_off(holding)
-            return None
+        evidence = self._evidence
+        root = tag_of_id(holding.leaf.root_id)
         evidence.has_unseen = True
         if root in self._goal.issuers and holding.has_receipt:
             evidence.unable += 1
+            self._unverified.append((holding.holder, finding_of(holding, process, Reason.NO_REPORTS)))
             return None
         if isinstance(leaf := holding.leaf, PodReceipt):
-            return self._finding(holding, Reason.POD, due_at=leaf.renewed_by if leaf.refresh_at else 0)
-        is_in_time = self._is_in_time(RevocationStep.ROTATE) or timing.age < RENEW_WINDOW_MIN + GRACE
+            return self._behind(holding, process, Reason.POD, due_at=leaf.renewed_by if leaf.refresh_at else 0)
+        late = Reason.NO_NEW_LEAF if holding.has_receipt else Reason.SILENT
+        if self._is_skipped(process):
+            return self._behind(holding, process, late)
+        is_in_time = self._is_in_time(RevocationStep.ROTATE) or self._timing.age < RENEW_WINDOW_MIN + GRACE
         is_in_time &= self._goal.step is not RevocationStep.WITHDRAW and root not in self._goal.barred
         evidence.moving += is_in_time
         evidence.awaited += not holding.has_receipt  # it may be an agent that has not reached the servers yet
-        late = Reason.NO_NEW_LEAF if holding.has_receipt else Reason.SILENT
-        return self._finding(holding, Reason.MOVING if is_in_time else late)
+        return self._behind(holding, process, Reason.MOVING if is_in_time else late)
 
-    def by_reports(self, holding: Holding) -> Finding | None:
-        """Judge a holder by its reports. It has moved only when each of its running processes says so.
+    def _by_reports(self, holding: Holding, processes: Sequence[Process]) -> FullFinding | None:
+        """Judge a holder by its reports. It has moved only when each of its processes says so.
 
         A leaf that was sent proves nothing: a host with a failing reload or a full disk still accepts a thief.
         """
-        evidence, goal = self.evidence, self._goal
-        running = goal.running(holding.reports, self._timing.now, is_step_new=self._is_in_time(goal.step))
-        silent = self._silent_and_behind(holding, running)
-        evidence.has_unseen |= bool(silent)
-        self._note_takeover(holding, running, silent)
-        if not running:  # its programs have ended
-            return None
-        if all(map(self._has_only_past_roots, running)):
-            self._cut_off(holding)
-            return None
+        evidence = self._evidence
+        reports = [process.report for process in processes if process.report]
         evidence.reporting_hosts.add(holding.host_id)
-        evidence.serves_bundle |= any(each.serves_bundle for each in running)
-        if awaited := self._awaited(running):
-            evidence.awaited += 1
-            return self._most_urgent(holding, awaited, has_several_processes=len(running) > 1)
-        self._count_as_moved(running, has_silent=bool(silent))
-        return self._failure(holding, running)
+        evidence.serves_bundle |= any(report.serves_bundle for report in reports)
+        if lagging := [*self._lagging(processes)]:
+            finding = min((self._of_lagging(holding, *item) for item in lagging), key=_urgency)
+            is_moving = any(self._is_moving(*item) for item in lagging)
+            evidence.awaited += not finding.is_skipped
+            evidence.moving += is_moving
+            evidence.moving_reporters += is_moving
+            return finding
+        self._count_as_moved(holding, processes, reports)
+        return self._first_failure(holding, processes)
 
-    def _silent_and_behind(self, holding: Holding, running: Sequence[Reported]) -> list[Reported]:
-        """Return the reports that lack the goal and no longer count, although their process never said that it ends."""
-        counted = {each.reporter for each in running}
-        silent = (each for each in holding.reports if each.reporter not in counted and not each.is_last)
-        return [each for each in silent if self._goal.lacking(each)]
+    def _lagging(self, processes: Iterable[Process]) -> Iterator[_Lagging]:
+        for process in processes:
+            report = process.report
+            if report and (step := self._goal.lacking(report)) and not self._is_excused(report, step):
+                yield process, report, step
 
-    def _note_takeover(self, holding: Holding, running: Sequence[Reported], silent: Sequence[Reported]) -> None:
-        """Name a holder whose silent agent is taken to have a successor.
-
-        That is an assumption, so the operator must see it: programs outlast their agent, and may keep the old roots.
-        """
-        abandoned = {each.place for each in silent if not each.is_transient}
-        if not abandoned:
-            return
-        title = f"{holding.service} on {holding.name}"
-        self.evidence.taken_over.append(title)
-        if abandoned - self._attended_places(holding, running):
-            self.evidence.unattended.append(title)
-
-    def _attended_places(self, holding: Holding, running: Sequence[Reported]) -> set[str]:
-        """Return the places with a process that runs, or that has confirmed the goal and has been quiet since."""
-        counted = {each.reporter for each in running}
-        return {each.place for each in holding.reports if each.reporter in counted or not self._goal.lacking(each)}
-
-    def _has_only_past_roots(self, report: Reported) -> bool:
-        """Return whether earlier withdrawals have taken every root that a process trusts."""
-        return bool(report.roots) and self._past.issuperset(report.roots)
-
-    def _awaited(self, running: Sequence[Reported]) -> list[_Lagging]:
-        """Return the reports that the change must wait for."""
-        found = list[_Lagging]()
-        for report in running:
-            step = self._goal.lacking(report)
-            if step is not None and not self._is_excused(report, step):
-                found.append((report, step))
-        return found
-
-    def _most_urgent(self, holding: Holding, awaited: Sequence[_Lagging], *, has_several_processes: bool) -> Finding:
-        """Return the finding of one awaited process. A failure comes first, because it needs an operator."""
-        report, step = max(awaited, key=lambda each: each[0].obstacle_at(self._timing.now) in FAILURES)
-        if has_several_processes:  # a contact of another process does not show that this process is alive
-            holding = replace(holding, last_contact=min(holding.last_contact, report.seen_at))
-        return self._behind(holding, report, step)
-
-    def _count_as_moved(self, running: Sequence[Reported], *, has_silent: bool) -> None:
+    def _count_as_moved(self, holding: Holding, processes: Sequence[Process], reports: Sequence[Reported]) -> None:
         """Count a holder that nothing waits for. The weakest evidence among its processes decides how it counts."""
-        evidence = self.evidence
-        evidence.unchecked += any(each.unchecked for each in running)
-        if has_silent:
-            evidence.unable += 1
-        elif are_confirmed(running):
+        evidence = self._evidence
+        evidence.unchecked += any(report.unchecked for report in reports)
+        if are_confirmed(reports):
             evidence.confirmed += 1
         else:
             evidence.written += 1
+        for process, report in zip(processes, reports, strict=True):
+            if note_of(report) != Note.VERIFIED:
+                self._unverified.append((holding.holder, finding_of(holding, process, _unverified(process, report))))
+                return
+        evidence.verified += 1
 
-    def _failure(self, holding: Holding, running: Sequence[Reported]) -> Finding | None:
-        """Return the present failure of a holder that is not behind, if it reports any."""
-        for report in running:
-            if report.obstacle_at(self._timing.now) in FAILURES:
-                return self._finding(holding, report.obstacle, is_behind=False)
-        return None
+    def _failure(self, process: Process) -> str:
+        """Return the present failure of a process; empty if it reports none."""
+        return process.last_failure if process.report and process.report.obstacle_at(self._timing.now) else ""
+
+    def _first_failure(self, holding: Holding, processes: Iterable[Process]) -> FullFinding | None:
+        failing = next(filter(self._failure, processes), None)
+        return None if failing is None else finding_of(holding, failing, failing.last_failure)
 
     def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""
         is_under_way = lacking is self._goal.step is RevocationStep.SHORTEN
         return is_under_way and report.is_last and not report.obstacle and self._goal.barred.isdisjoint(report.roots)
 
-    def _cut_off(self, holding: Holding) -> None:
-        """Count a holder that has only withdrawn roots. Its peers refuse it already, so no change waits for it."""
-        self.evidence.unable += 1
-        self.evidence.cut_off.append(f"{holding.service} on {holding.name}")
+    def _is_moving(self, process: Process, report: Reported, lacking: RevocationStep) -> bool:
+        """Return whether a process behaves like a healthy one. Even ``-force`` waits for it."""
+        if process.is_away or not self._goal.barred.isdisjoint(report.roots):  # a withdrawal has not waited for it
+            return False
+        obstacle = report.obstacle_at(self._timing.now)
+        if obstacle == Obstacle.RESTART_DUE:
+            return self._is_in_time(lacking, report.due_at)
+        return obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} and self._is_in_time(lacking)
 
-    def _behind(self, holding: Holding, report: Reported, lacking: RevocationStep) -> Finding:
-        obstacle, is_in_time = report.obstacle_at(self._timing.now), self._is_in_time(lacking) and not report.is_last
-        is_in_time &= self._goal.barred.isdisjoint(report.roots)  # a withdrawal has not waited for it
-        restarts_in_time = obstacle == Obstacle.RESTART_DUE and self._is_in_time(lacking, report.due_at)
-        if is_in_time and (obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} or restarts_in_time):
-            self.evidence.moving += 1
-            self.evidence.moving_reporters += 1
+    def _of_lagging(self, holding: Holding, process: Process, report: Reported, lacking: RevocationStep) -> FullFinding:
+        obstacle = self._failure(process) if process.is_away else report.obstacle_at(self._timing.now)
+        if obstacle:
+            return self._behind(
+                holding, process, obstacle, due_at=report.due_at if obstacle == Obstacle.RESTART_DUE else 0
+            )
         handed_over_at = report.seen_at + _HANDOVER
-        if not obstacle and self._timing.now < handed_over_at and self._has_lost_root(report):
-            return self._finding(holding, Reason.LOST_ROOT, due_at=handed_over_at)
-        reason = obstacle or (Reason.ENDED if report.is_last else Reason.MOVING if is_in_time else Reason.SILENT)
-        return self._finding(holding, reason, due_at=report.due_at if obstacle == Obstacle.RESTART_DUE else 0)
+        if self._timing.now < handed_over_at and self._has_lost_root(report):
+            return self._behind(holding, process, Reason.LOST_ROOT, due_at=handed_over_at)
+        if self._is_moving(process, report, lacking):
+            return self._behind(holding, process, Reason.MOVING)
+        return self._behind(holding, process, Reason.ENDED if report.is_last else Reason.SILENT)
 
     def _has_lost_root(self, report: Reported) -> bool:
         return self._known is not None and not report.is_last and not self._known.issuperset(report.roots)
@@ -302,14 +351,65 @@ class _Scale:
         had = timing.waited if lacking is self._goal.step else timing.age if lacking is RevocationStep.ROTATE else inf
         return had + max(0, at - timing.now) < timing.window + GRACE
 
-    def _finding(self, holding: Holding, reason: str, *, is_behind: bool = True, due_at: int = 0) -> Finding:
-        return Finding(holding.service, holding.name, reason, is_behind, holding.last_contact, due_at, holding.host_id)
+    def _is_skipped(self, process: Process) -> bool:
+        return self._has_skips and is_skipped(self._state, process)
+
+    def _behind(self, holding: Holding, process: Process, reason: str, *, due_at: int = 0) -> FullFinding:
+        return replace(
+            finding_of(holding, process, reason, is_behind=True),
+            due_at=due_at,
+            is_skipped=self._is_skipped(process),
+            is_cut_off=self._has_only_past_roots(holding, process),
+        )
+
+    def _blocker(
+        self, holding: Holding, processes: Sequence[Process], finding: FullFinding | None
+    ) -> FullFinding | None:
+        """Return why a revocation stops at a holder, now or at a later step; None if the holder follows by itself."""
+        is_behind = finding is not None and finding.is_behind
+        needs_leaf = self._is_ahead or (is_behind and self._goal.step is RevocationStep.ROTATE)
+        awaited = [process for process in processes if not self._is_skipped(process)]
+        if not (awaited and self._has_steps_left(holding, is_behind=is_behind)):
+            return None
+        found = [
+            finding_of(holding, process, why, is_behind=is_behind)
+            for process in awaited
+            if (why := self._why_stuck(process))
+        ]
+        if not found and needs_leaf and holding.service in self._state.denied:
+            return finding_of(holding, awaited[0], Reason.DENIED, is_behind=is_behind)
+        if finding is not None and self._is_overdue(finding):
+            found.append(finding)
+        return min(found, key=_urgency, default=None)
+
+    def _has_steps_left(self, holding: Holding, *, is_behind: bool) -> bool:
+        """Return whether a revocation still needs something from a holder. One that cannot report only fetches a leaf."""
+        if self._goal.step is RevocationStep.WITHDRAW:
+            return is_behind and bool(holding.reports or not holding.has_receipt)
+        return self._is_ahead or is_behind or bool(holding.reports)
+
+    def _why_stuck(self, process: Process) -> str:
+        return self._failure(process) or (Reason.AWAY if process.is_away else "")
+
+    def _is_overdue(self, finding: FullFinding) -> bool:
+        """Return whether a holder has had its time, although it may be connected and reports no failure."""
+        if finding.is_cut_off or finding.presence == Presence.AWAY:
+            return False
+        if finding.presence == Presence.UNKNOWN and self._may_reconnect:
+            return False
+        is_hanging = finding.reason == Obstacle.LOADING and not self._timing.is_early
+        return is_hanging or finding.reason in {Reason.SILENT, Reason.NO_NEW_LEAF}
 
 
-def _in_turns(found: Iterable[tuple[Holder, Finding]]) -> list[Finding]:
-    """Return the first finding of each account, then the second one, and so on. Those that need an operator come first."""
-    places, ranked = Counter[Holder](), list[tuple[int, bool, str, str, Finding]]()
-    for account, each in sorted(found, key=lambda pair: pair[1].reason == Reason.MOVING):
-        places[account] += 1
-        ranked.append((places[account], each.reason == Reason.MOVING, each.service, each.holder, each))
-    return [each[-1] for each in sorted(ranked, key=lambda each: each[:-1])]
+def _urgency(finding: FullFinding) -> tuple[bool, ...]:
+    """Order the findings of one holder. The first one stands for the holder, so one that is awaited must win."""
+    is_excused = finding.is_skipped or finding.is_cut_off
+    return is_excused, finding.reason not in FAILURES, finding.is_skippable, finding.reason == Reason.MOVING
+
+
+def _unverified(process: Process, report: Reported) -> Reason:
+    if note_of(report) == Note.PORT_CLOSED:
+        return Reason.PORT_CLOSED
+    if not report.confirmed:
+        return Reason.WRITTEN
+    return Reason.DELIVERED if process.is_listed or report.unchecked else Reason.OLDER_AGENT

@@ -20,9 +20,23 @@ class Reason(StrEnum):
     POD = "Pod"
     PARTNER = "Partner"
     PARTNER_FILE = "PartnerFile"
+    NO_GRANT = "NoGrant"
+    # Why a holder will block a change, although it is not behind yet.
+    AWAY = "Away"
+    DENIED = "Denied"
+    # Why a holder is not verified, although nothing waits for it.
+    PORT_CLOSED = "PortClosed"
+    REMOVED = "Removed"
+    REPLACED = "Replaced"
+    DELIVERED = "Delivered"
+    WRITTEN = "Written"
+    OLDER_AGENT = "OlderAgent"
+    NO_REPORTS = "NoReports"
 
 
 _LOG = "the log of its agent has the error"
+_DISMISS = "if it is gone for good, run: caserver holders dismiss NAME"
+_LOOK = "look at the program with: caserver doctor -tls=HOST:PORT"
 
 # The problem and the remedy.
 WORDS: Mapping[str, tuple[str, str]] = {
@@ -39,7 +53,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
     ),
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
-        "read the log of the program, and correct its configuration or the command exec; or restart the program",
+        (
+            "read the log of the program, and correct its configuration or the command exec; or restart the program. "
+            "A program that reads roots only at its start needs exec_roots"
+        ),
     ),
     Obstacle.CHECK_FAILED: (
         "the program does not answer at the address in check",
@@ -50,20 +67,16 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "its order of a new leaf fails",
         f"it tries again by itself; if that lasts, check its permission and the signing limit; {_LOG}",
     ),
-    Obstacle.RESTART_DUE: ("exec_roots waits for its time", "wait, or shorten exec_roots_spread"),
+    Obstacle.RESTART_DUE: ("its command waits for its time", "wait, or shorten exec_spread or exec_roots_spread"),
     Obstacle.LOADING: ("the program is still loading", "wait; if it lasts, look for a command or a client that hangs"),
     Reason.MOVING: ("it has not confirmed the change yet", "wait"),
     Reason.SILENT: (
         "it has not confirmed the change",
-        (
-            "start each of its agents or programs, and check that they reach the servers; delete a host that is gone; "
-            "for an agent that has moved or was replaced, use revoke -force; "
-            "an agent that uses a token in a container needs the setting holder, because its host name changes"
-        ),
+        f"start its agent, and check that it reaches the servers; {_DISMISS}",
     ),
     Reason.NO_NEW_LEAF: (
         "it sends no report, and has not asked for a new leaf",
-        "start its agent, or let the program fetch the roots and a new leaf; delete a host or token that is gone",
+        f"let it fetch the roots and a new leaf; {_DISMISS}",
     ),
     Reason.LOST_ROOT: (
         "it still trusts a root that a restore has lost",
@@ -71,7 +84,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     ),
     Reason.ENDED: (
         "its process has ended, as with -once",
-        "run it again, or use revoke -force if it is gone; if its host name changes, as in a container, set holder",
+        f"run it again; {_DISMISS}",
     ),
     Reason.OTHER: ("it reports a problem that this release does not know", "read the log of its agent"),
     Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),
@@ -83,5 +96,36 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "it has our bundle as a file",
         "give it the present output of: caserver connect ca partner export",
     ),
+    Reason.NO_GRANT: (
+        "its agent serves this service, but its host lacks the grant",
+        "grant all its services with `caserver hosts update`, or remove the service from its agent",
+    ),
+    Reason.AWAY: (
+        "it is out of contact, and its program may still run",
+        f"start its agent, or repeat the command that got its leaf; {_DISMISS}",
+    ),
+    Reason.DENIED: (
+        "its service is denied, so it gets no new leaf",
+        "allow the service again, or remove it from its agent",
+    ),
+    Reason.PORT_CLOSED: (
+        "its files are written, but the port in check is closed",
+        "start the program, or correct that address",
+    ),
+    Reason.REMOVED: ("its agent no longer serves this service", "if the program still runs, stop it"),
+    Reason.REPLACED: (
+        "a later process of this holder has replaced one that had not confirmed",
+        "if the program of the earlier process still runs, restart it",
+    ),
+    Reason.DELIVERED: (
+        "it has got the roots, but no check has seen them in the program",
+        f"give it a check, or {_LOOK}",
+    ),
+    Reason.WRITTEN: ("its files are written, but nothing has reloaded the program", f"restart the program, or {_LOOK}"),
+    Reason.OLDER_AGENT: ("its agent does not say whether it has seen the program", f"upgrade the agent, or {_LOOK}"),
+    Reason.NO_REPORTS: ("it cannot report which roots it uses", _LOOK),
 }
-FAILURES = frozenset({*Obstacle, Reason.OTHER}) - PATIENT
+FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT}) - PATIENT
+USUAL = frozenset(
+    {Reason.MOVING, Reason.DELIVERED, Reason.WRITTEN, Reason.OLDER_AGENT, Reason.NO_REPORTS}
+)  # come late in lists

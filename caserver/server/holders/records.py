@@ -8,27 +8,30 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from bisect import bisect_right
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from functools import lru_cache
 from math import inf, nextafter
 from operator import itemgetter
 from sys import intern
+from typing import Protocol
 
 from msgspec.structs import asdict, replace
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.pki.effect_report import tag_of_id
+from caserver.server.holders.attendance import Attendance, AttendanceTable, OwnContacts
 from caserver.server.holders.census import Census
 from caserver.server.holders.pod_table import MaySign, PodTable
 from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
+from caserver.server.holders.presence import Coverage
 from caserver.server.holders.receipt import RELEASED, Receipt
 from caserver.server.holders.receipt_eviction import evicted
 from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
 from caserver.server.holders.report_table import ReportTable
 from caserver.server.holders.reported import Reported, takes_reports
 from caserver.server.holders.tallies import Tallies, Tally
-from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.state.log import Log
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
 
 RECEIPTS_MAX = 100_000  # then a quarter is evicted
@@ -36,6 +39,28 @@ _RECOUNT = 4  # the leaves of a window are counted again after changes of one pa
 _READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
 _TICK = 1e-6  # seconds
 _SWEEP_MIN = 1000  # receipts
+
+
+class _Leaf(Protocol):
+    """A leaf that the leader has signed."""
+
+    @property
+    def service(self) -> str: ...
+
+    @property
+    def serial(self) -> int: ...
+
+    @property
+    def root_id(self) -> str: ...
+
+    @property
+    def index(self) -> int: ...
+
+    @property
+    def not_before(self) -> int: ...
+
+    @property
+    def not_after(self) -> int: ...
 
 
 class Records(ABC):
@@ -58,10 +83,19 @@ class Records(ABC):
         self._restore = (0, 0)
         self._pods = PodTable(may_sign)
         self._reports = ReportTable(clock)
+        self._contacts = AttendanceTable()
+        self.presence = OwnContacts(
+            self._contacts,
+            server=log.leadership.node,
+            process=self._process,
+            write=self._write_contact,
+            next_time=self._next_time,
+            clock=clock,
+        )
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
 
-    def note(self, leaf: IssuedLeaf, holder: str = "", *, cached: bool = False) -> None:
+    def note(self, leaf: _Leaf, holder: str = "", *, cached: bool = False) -> None:
         """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""
         known = self._known.get((leaf.serial, holder))
         if known and known[1].first_at == RELEASED:
@@ -73,7 +107,7 @@ class Records(ABC):
         if not cached:
             self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
-    def note_pod(self, leaf: IssuedLeaf, pod: Pod, refresh_at: int, anchor: str) -> None:
+    def note_pod(self, leaf: _Leaf, pod: Pod, refresh_at: int, anchor: str) -> None:
         """Note that the signer of a pod got a new leaf for it."""
         facts = asdict(self._receipt(leaf, pod.holder, "", None))
         self._write(PodReceipt(**facts, pod=pod, refresh_at=refresh_at, anchor=intern(anchor)))
@@ -92,17 +126,17 @@ class Records(ABC):
             if latest is not None and not latest.delivered_at:
                 self._write(replace(latest, delivered_at=epoch_seconds(self._clock), at=self._next_time()))
 
-    def note_cached(self, leaf: IssuedLeaf, *, is_new: bool, spare: bool) -> None:
+    def note_cached(self, leaf: _Leaf, *, is_new: bool, spare: bool) -> None:
         """Note that holders can get a leaf from the cache of this server. ``spare``: a rotation does not replace it."""
         self._write(self._receipt(leaf, "", self._process, SPARE if spare else None))
         if is_new:
             self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
-    def note_dropped(self, leaf: IssuedLeaf) -> None:
+    def note_dropped(self, leaf: _Leaf) -> None:
         """Note that a leaf has left the cache."""
         self._write(self._receipt(leaf, "", "", None))
 
-    def note_withheld(self, batch: LeafBatch | IssuedLeaf) -> None:
+    def note_withheld(self, batch: LeafBatch | _Leaf) -> None:
         """Note that one leaf of a recorded batch was not issued, so that nobody holds it."""
         self._tally(self._tallies.count(batch.root_id, batch.not_after, batch.index))
         self._pass_on()
@@ -200,9 +234,15 @@ class Records(ABC):
         receipts = self._order[bisect_right(self._order, number, key=itemgetter(0)) :]
         return [each for part in (receipts, self._reports.after(number, self._number)) for _, each in part]
 
-    async def _count(self, state: CAState, heard: Collection[str]) -> Census:
-        """Return the holders. ``heard`` are the processes of the servers whose records are all here."""
-        found = Census()
+    def contacts_after(self, number: int) -> list[Attendance]:
+        """Return the same for the records of contacts."""
+        return [record for _, record in self._contacts.after(number, self._number)]
+
+    async def _count(self, state: CAState, coverage: Coverage) -> Census:
+        """Return the holders."""
+        found = Census(coverage=coverage)
+        heard = coverage.heard
+        self.presence.close_lapsed()
         now = epoch_seconds(self._clock)
         floor, (_, restored_at) = self._floor, self._latest_restore()
         # Up to the floor, the receipt of a cache does not prove that those of its readers are there.
@@ -215,13 +255,23 @@ class Records(ABC):
         found.is_offer_read = abs(now - self._offer_read_at) < _READ_LASTS
         found.running_for, found.remembered_from = self.running_for, self._tallies.first_index()
         reports = [*self._reports] if self._takes_reports else []
-        steps = found.take(state, receipts, reports, heard=heard, restored_at=restored_at, now=now, complete=complete)
+        steps = found.take(
+            state,
+            receipts,
+            reports,
+            heard=heard,
+            restored_at=restored_at,
+            now=now,
+            complete=complete,
+            contacts=[*self._contacts],
+        )
         for _ in steps:
             await self._clock.sleep(0)
-        self._keep_cut_off(found)
+        if state.level < PRESENCE_LEVEL:  # from then on, the state keeps them
+            self._keep_cut_off(found)
         return found
 
-    def _receipt(self, leaf: IssuedLeaf, holder: str, cache: str, first_at: float | None) -> Receipt:
+    def _receipt(self, leaf: _Leaf, holder: str, cache: str, first_at: float | None) -> Receipt:
         facts = intern(leaf.service), leaf.serial, intern(leaf.root_id), leaf.index, leaf.not_before, leaf.not_after
         at = self._next_time()
         return Receipt(*facts, intern(holder), cache, at if first_at is None else first_at, at)
@@ -265,6 +315,18 @@ class Records(ABC):
         for leaf in (each for each in census.recorded if each.root_id not in listed):
             if (leaf.serial, leaf.holder) not in self._known:
                 self._write(leaf)
+
+    def _write_contact(self, record: Attendance) -> None:
+        self._add_contact(record)
+        self._pass_on()
+
+    def _add_contact(self, record: Attendance) -> None:
+        self._number += 1
+        lifetime = max((root.leaf_ttl_max for root in self._log.state.roots), default=inf)
+        names = {name: intern(getattr(record, name)) for name in ("holder", "server", "process")}
+        shared = replace(record, services=_shared(record.services), **names)
+        self._contacts.add(shared, self._number, expired_at=epoch_seconds(self._clock) - lifetime)
+        self._latest = max(self._latest, record.at)
 
     def _add_report(self, report: Reported) -> None:
         self._number += 1

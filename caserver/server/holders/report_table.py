@@ -14,7 +14,7 @@ from caserver.common.environment import Clock
 from caserver.errors import RateLimited
 from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.receipt_eviction import above_share
-from caserver.server.holders.reported import Reported
+from caserver.server.holders.reported import Reported, note_of
 
 REPORTS_MAX = 200_000  # then a quarter is evicted
 ACCOUNT_MAX, REPORTERS_MAX = 20_000, 64  # reports that stay of one account, and of one holder on one service
@@ -68,9 +68,9 @@ class ReportTable:
         ]
 
     def is_newer(self, report: Reported) -> bool:
-        """Return whether a report from another server replaces the known one."""
+        """Return whether a report from another server replaces the known one. An older server drops the note."""
         known = self.former(report)
-        return known is None or known.at < report.at
+        return known is None or (known.at, note_of(known)) < (report.at, note_of(report))
 
     def add(self, report: Reported, number: int) -> None:
         """Enter a report under a number that is higher than all before."""

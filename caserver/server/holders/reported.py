@@ -5,12 +5,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection
 from enum import StrEnum
-from operator import attrgetter
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import same_authority
@@ -20,19 +19,29 @@ from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.machine.revocation import revoked_roots
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
 from caserver.server.state.views.links import offered
 
 REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
 GRACE = 40.0  # seconds in which a healthy holder reports a change; one whose server hangs follows after 36
-_CURRENT_FOR = 3 * REPEAT_AFTER  # seconds; a holder that has not repeated its obstacle by then is silent
+CURRENT_FOR = 3 * REPEAT_AFTER  # seconds; a holder that has not repeated its obstacle by then is silent
 
 
 def takes_reports(state: CAState, leadership: Leadership) -> bool:
     """Return whether the servers take reports. A server of an earlier release would lose those of its clients."""
-    known = (leadership.releases.get(name) for name in leadership.peers)
-    return state.level >= SHARED_FROM and all(each is None or each.level >= REPORTS_LEVEL for each in known)
+    return state.level >= SHARED_FROM and _all_know(leadership, REPORTS_LEVEL)
+
+
+def records_presence(state: CAState, leadership: Leadership) -> bool:
+    """Return whether all servers record who is connected, and can read that. The cluster may be at a lower level."""
+    return state.level >= SHARED_FROM and _all_know(leadership, PRESENCE_LEVEL)
+
+
+def _all_know(leadership: Leadership, level: int) -> bool:
+    releases = (leadership.releases.get(name) for name in leadership.peers)
+    return all(release is None or release.level >= level for release in releases)
 
 
 class Reported(Value, frozen=True, array_like=True, gc=False):
@@ -76,7 +85,32 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
 
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
-        return self.obstacle if abs(now - self.seen_at) <= _CURRENT_FOR else ""
+        return self.obstacle if abs(now - self.seen_at) <= CURRENT_FOR else ""
+
+
+class Note(StrEnum):
+    """The fact that a report adds to those of release 0.4.0."""
+
+    VERIFIED = "Verified"
+    PORT_CLOSED = "PortClosed"
+    SHUTS_DOWN = "ShutsDown"
+    NO_LEAF = "NoLeaf"  # the service has never had a leaf; ``not_after`` is the end of the report
+
+
+class NotedReport(Reported, frozen=True, array_like=True, gc=False):
+    """A report with such a fact."""
+
+    note: str = ""
+
+    @property
+    def released(self) -> Reported:
+        """The part that release 0.4.0 can read."""
+        return Reported(*astuple(self)[:-1])
+
+
+def note_of(report: Reported) -> str:
+    """Return the ``Note`` of a report; empty if it has none."""
+    return report.note if isinstance(report, NotedReport) else ""
 
 
 class LostReport(Reported, frozen=True, array_like=True, gc=False):
@@ -119,7 +153,6 @@ class Goal(Struct, frozen=True):
     issuers: frozenset[str]  # roots whose leaves go on working
     linked: frozenset[str]  # roots that may have signed a certificate of a shortened chain
     staying: frozenset[str]
-    revoked: frozenset[str]  # by the latest revocation, or by any earlier withdrawal
     barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
 
     @classmethod
@@ -151,9 +184,7 @@ class Goal(Struct, frozen=True):
         own = active and load_certificate(active.pem)
         twins = (root.id for root in state.roots if own and same_authority(load_certificate(root.pem), own))
         issuers = staying.union(map(tag_of_id, twins))
-        latest = state.revocation.root_ids if state.revocation else ()
-        revoked = frozenset(map(tag_of_id, withdrawn_ids(state).union(latest)))
-        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying, revoked)
+        return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying)
 
     def lacking(self, report: Reported) -> RevocationStep | None:
         """Return the first step that a holder has not put into effect; None if it is up to date."""
@@ -164,31 +195,3 @@ class Goal(Struct, frozen=True):
         if self.step is RevocationStep.WITHDRAW and not self.staying.issuperset(report.roots):
             return RevocationStep.WITHDRAW
         return None if self.barred.isdisjoint(report.roots) else RevocationStep.WITHDRAW
-
-    def running(self, reports: Sequence[Reported], now: float, *, is_step_new: bool = False) -> list[Reported]:
-        """Return the reports of one holder that count. ``reports`` has the latest first.
-
-        Several processes may share the name of a holder, and most end without a word. Programs outlast their agent, so the
-        report of an agent counts until a successor begins after it. The latest report of all counts, too. Any other counts
-        only while it shows that its process runs. While ``is_step_new``, the confirmation of the former step shows that.
-        """
-        began = {each.place: each.since for each in sorted(reports, key=attrgetter("since")) if not each.is_transient}
-        return [
-            each
-            for each in reports
-            if not (each.is_last and each.is_transient)
-            if each is reports[0]
-            or not (each.is_transient or self._has_successor(each, began))
-            or self._shows_life(each, now, is_step_new=is_step_new)
-        ]
-
-    def _has_successor(self, report: Reported, began: Mapping[str, float]) -> bool:
-        """Any later agent of a name is a successor. If a mistake would let a thief in, it must have the same place."""
-        is_whole = bool(report.roots and report.path)  # a stand-in has no path, and only the root of its leaf
-        may_trust_revoked = not self.revoked.isdisjoint(report.roots) if is_whole else bool(self.revoked)
-        needs_place = read_holder(report.holder).may_be_several or may_trust_revoked
-        return max(report.at, report.seen_at) < (began[report.place] if needs_place else max(began.values()))
-
-    def _shows_life(self, report: Reported, now: float, *, is_step_new: bool) -> bool:
-        is_recent = abs(now - report.seen_at) < GRACE or (is_step_new and self.lacking(report) is self.step)
-        return not report.is_last and (bool(report.obstacle_at(now)) or (self.active in report.roots and is_recent))

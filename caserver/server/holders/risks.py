@@ -12,13 +12,15 @@ from datetime import UTC, datetime
 from functools import cached_property
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.pki.chain import accepts
 from caserver.pki.effect_report import Obstacle, tag_of_id
-from caserver.server.holders.census import Holding
-from caserver.server.holders.evidence import Finding, Timing
+from caserver.server.holders.evidence import Timing
+from caserver.server.holders.findings import FullFinding
+from caserver.server.holders.holding import Holding
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.reported import GRACE, Goal, Reported
+from caserver.server.holders.reported import GRACE, Goal, Note, Reported, note_of
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
@@ -35,12 +37,12 @@ class Risk(Struct, frozen=True, order=True):
 
     at: int  # epoch seconds, at the latest; now if it is broken already
     text: str
-    is_reported: bool = True  # otherwise the servers know only its leaf, which a program may never have used
+    is_reported: bool = True  # otherwise no program may use its leaf: it has never reported, or has vanished
 
 
 def risks(
-    state: CAState, holdings: Iterable[Holding], findings: Iterable[Finding], goal: Goal, timing: Timing
-) -> dict[Finding, Risk]:
+    state: CAState, holdings: Iterable[Holding], findings: Iterable[FullFinding], goal: Goal, timing: Timing
+) -> dict[FullFinding, Risk]:
     """Return the risk of each holder that is behind, unless it is moving, or plans to move in time."""
     moving = {Reason.MOVING, *([Obstacle.LOADING] if timing.waited < timing.window + GRACE else [])}
     stuck = [each for each in findings if each.is_behind and each.reason not in moving]
@@ -53,7 +55,7 @@ def risks(
         own = (one for one in by_name[each.service, each.holder] if not (is_by_receipt and one.reports))
         risk = min((risk for one in own for risk in outlook.of(one)), default=None)
         if risk is not None and not timing.now < each.due_at <= risk.at:
-            found[each] = risk
+            found[each] = replace(risk, is_reported=False) if each.is_vanished else risk
     return found
 
 
@@ -67,7 +69,7 @@ class _Outlook:
     def of(self, holding: Holding) -> Iterator[Risk]:
         """Yield all that can break at one holder."""
         if holding.reports:
-            for report in filter(self._goal.lacking, self._goal.running(holding.reports, self._now)):
+            for report in filter(self._goal.lacking, holding.running):
                 yield from self._of_report(report)
         elif tag_of_id(holding.leaf.root_id) in self._roots:
             yield Risk(holding.leaf.not_after, LEAF_EXPIRES, is_reported=False)
@@ -76,6 +78,8 @@ class _Outlook:
 
     def _of_report(self, report: Reported) -> Iterator[Risk]:
         goal, now = self._goal, self._now
+        if note_of(report) == Note.NO_LEAF:
+            return
         if not goal.barred.isdisjoint(report.roots):
             yield Risk(now, TRUSTS_WITHDRAWN)
             return

@@ -21,21 +21,25 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
+from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.census import Census
+from caserver.server.holders.disturbances import Disturbances, disturbance
 from caserver.server.holders.pod_table import MaySign
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.records import RECEIPTS_MAX, Records
-from caserver.server.holders.reported import Reported
+from caserver.server.holders.reported import NotedReport, Reported
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState
 from caserver.server.state.views.lifecycle import links
 
 PAGE = 1000  # receipts in a message
+_SERVICES_MAX = 5000  # in the lists of a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
 _EXCHANGE = ExchangeReceipts.operation
 
@@ -68,6 +72,7 @@ class Receipts(Records):
     ) -> None:
         super().__init__(log, clock=clock, entropy=entropy, may_sign=may_sign, most=most)
         self._leader = leader  # built later, from the handlers
+        self._disturbances = Disturbances(log, clock)
         self._peers = defaultdict[str, _Peer](_Peer)
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
 
@@ -80,18 +85,22 @@ class Receipts(Records):
 
         Without a former root in the trust bundle, it is empty unless ``always`` is given.
         """
-        if always or len(state.roots) > 1:
-            return await self._count(state, await self._exchange_with_all())
-        return Census()
+        if not (always or len(state.roots) > 1):
+            return Census()
+        heard = await self._exchange_with_all()
+        self._observe()
+        return await self._count(state, self._disturbances.coverage(heard, have_all_answered="" not in heard))
 
     async def run(self) -> None:
         """Pass new receipts to the other servers, until cancelled."""
         tasks = dict[str, asyncio.Task[None]]()
         seen: object = None
         async with asyncio.TaskGroup() as group:
+            group.create_task(self.presence.run())
             while True:
                 seen = await self._log.changed(_occasions, seen)
                 self._latest_restore()
+                self._observe()
                 for name in sorted(self._log.leadership.peers):
                     tasks[name] = tasks.get(name) or group.create_task(self._keep_informed(name))
                     self._peers[name].due.set()
@@ -107,6 +116,9 @@ class Receipts(Records):
         for peer in self._peers.values():
             peer.due.set()
 
+    def _observe(self) -> None:
+        self._disturbances.observe({peer.process for name, peer in self._peers.items() if self._can_ask(name)} - {""})
+
     def _can_ask(self, name: str) -> bool:
         return self._log.state.level >= _EXCHANGE.level and self._log.leadership.peers.get(name, False)
 
@@ -119,7 +131,7 @@ class Receipts(Records):
             await self._clock.sleep(_PAUSE)
 
     async def _exchange_with_all(self) -> set[str]:
-        """Return the processes whose receipts are all here."""
+        """Return the processes whose receipts are all here, and an empty one if a linked server has not answered."""
         names = filter(self._can_ask, sorted(self._log.leadership.peers))
         return {self._process, *await asyncio.gather(*map(self._exchange, names))}
 
@@ -129,7 +141,7 @@ class Receipts(Records):
         with suppress(CaserverError, TimeoutError):
             async with self._clock.timeout(_EXCHANGE.timeout), peer.turn:
                 while True:
-                    own = self._page(peer)
+                    own = self._page(name)
                     page = await self._leader().ask(name, caller, ExchangeReceipts(own))
                     self._merge(peer, page)
                     if not (own.more or page.more) and peer.sent >= own.until and peer.received >= page.until:
@@ -139,15 +151,17 @@ class Receipts(Records):
     async def _answer(self, caller: Caller, request: ExchangeReceipts) -> ReceiptPage:
         peer = self._peers[caller.source]
         self._merge(peer, request.page)
-        return self._page(peer)
+        return self._page(caller.source)
 
-    def _page(self, peer: _Peer) -> ReceiptPage:
-        """Return the next receipts and reports that a peer lacks. Both share one sequence of numbers."""
+    def _page(self, name: str) -> ReceiptPage:
+        """Return the next records that a peer lacks."""
+        peer = self._peers[name]
+        contacts = self._contacts.after(peer.sent, PAGE + 1)
         first = bisect_right(self._order, peer.sent, key=itemgetter(0))
         receipts, reports = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
-        numbers = sorted(map(itemgetter(0), [*receipts, *reports]))
-        more = len(numbers) > PAGE
-        until = numbers[PAGE - 1] if more else self._number
+        numbers = sorted(map(itemgetter(0), [*receipts, *reports, *contacts]))
+        until = _with_few_services(contacts, numbers[PAGE - 1] if len(numbers) > PAGE else self._number)
+        more = until < self._number
         plain, of_pods = self._current_receipts(receipts, until)
         page = ReceiptPage(
             process=self._process,
@@ -164,7 +178,10 @@ class Receipts(Records):
         if not more and self._log.state.level >= TALLIES_LEVEL:  # tallies never precede the receipts that they count
             peer.offered = self._number
             page = replace(page, tallies=tuple(self._tallies.after(peer.tallied)))
-        return self._with_reports(page, reports) if self._takes_reports else page
+        release = self._log.leadership.releases.get(name)
+        if is_current := (release.level if release else self._log.state.level) >= PRESENCE_LEVEL:
+            page = replace(page, contacts=tuple(record for number, record in contacts if number <= until) or UNSET)
+        return self._with_reports(page, reports, with_notes=is_current) if self._takes_reports else page
 
     def _current_receipts(
         self, numbered: Iterable[tuple[int, Receipt]], until: int
@@ -180,12 +197,25 @@ class Receipts(Records):
                 plain.append(receipt)
         return tuple(plain), tuple(of_pods)
 
-    def _with_reports(self, page: ReceiptPage, numbered: Iterable[tuple[int, Reported]]) -> ReceiptPage:
+    def _with_reports(
+        self, page: ReceiptPage, numbered: Iterable[tuple[int, Reported]], *, with_notes: bool
+    ) -> ReceiptPage:
         """Add the members of a page that only servers which take reports can read."""
-        current = (each for number, each in numbered if number <= page.until and self._reports.is_current(number, each))
+        plain = list[Reported]()
+        noted = list[NotedReport]()
+        for number, report in numbered:
+            if number > page.until or not self._reports.is_current(number, report):
+                continue
+            if not isinstance(report, NotedReport):
+                plain.append(report)
+            elif with_notes:
+                noted.append(report)
+            else:
+                plain.append(report.released)
         return replace(
             page,
-            reports=tuple(current) or UNSET,
+            reports=tuple(plain) or UNSET,
+            noted_reports=tuple(noted) or UNSET,
             bundle_read_at=self._bundle_read_at or UNSET,
             offer_read_at=self._offer_read_at or UNSET,
         )
@@ -193,6 +223,7 @@ class Receipts(Records):
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
         if page.process != peer.process:
             peer.process, peer.received = page.process, 0
+            self._observe()
         peer.sent = page.received[1] if page.received[0] == self._process else 0
         peer.tallied = peer.sent if peer.sent == peer.offered else min(peer.tallied, peer.sent)
         self._floor = max(self._floor, page.floor)
@@ -217,11 +248,26 @@ class Receipts(Records):
         # The nearer time wins, so that one from a wrong clock does not stay.
         self._bundle_read_at = min(self._bundle_read_at, page.bundle_read_at or 0, key=lambda each: abs(now - each))
         self._offer_read_at = min(self._offer_read_at, page.offer_read_at or 0, key=lambda each: abs(now - each))
-        for each in page.reports or ():
+        for each in (*(page.reports or ()), *(page.noted_reports or ())):
             if each.not_after > now and self._reports.is_newer(each):
                 self._add_report(each)
+        for record in page.contacts or ():
+            known = self._contacts.get(record.key)
+            if known is None or known.at < record.at:
+                self._add_contact(record)
+                self.presence.correct(record)
+
+
+def _with_few_services(contacts: Iterable[tuple[int, Attendance]], until: int) -> int:
+    """Return an earlier end of a page if its lists of services would not fit into a message."""
+    services = 0
+    for number, record in contacts:
+        services += len(record.services)
+        if services > _SERVICES_MAX:
+            return min(number, until)
+    return until
 
 
 def _occasions(state: CAState, leadership: Leadership) -> object:
     """Select what makes an exchange necessary, apart from new receipts."""
-    return links(state, leadership), state.level, state.restored_index
+    return links(state, leadership), state.level, disturbance(state, leadership)

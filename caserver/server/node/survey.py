@@ -7,7 +7,7 @@ findings. Renewals and logins of healthy holders cannot.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 
@@ -17,15 +17,23 @@ from msgspec.structs import replace
 from caserver.common.awaiting import shielded, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
-from caserver.server.holders.census import Census, Holding
-from caserver.server.holders.evidence import Evidence, Finding, Timing, are_confirmed, weigh
+from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.census import Census
+from caserver.server.holders.deleted import lacks_service
+from caserver.server.holders.disturbances import disturbance
+from caserver.server.holders.evidence import Evidence, Timing, are_confirmed, weigh
+from caserver.server.holders.excusals import out_of_contact
+from caserver.server.holders.findings import FullFinding
+from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder, Kind, read_holder
+from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, Reported, RevocationStep, takes_reports
 from caserver.server.holders.risks import Risk, risks
 from caserver.server.node.receipts import Receipts
 from caserver.server.state.log import Log
+from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lifecycle import links
 
@@ -44,32 +52,39 @@ class Survey(Struct, frozen=True, dict=True):
     census: Census  # without its holdings, which would stay in memory
     evidence: Evidence
     timing: Timing
-    risks: dict[Finding, Risk]
+    risks: dict[FullFinding, Risk]
 
     @cached_property
-    def failing(self) -> list[Finding]:
+    def failing(self) -> list[FullFinding]:
         """The holders that report a failure, whether they are behind or not."""
         return [each for each in self.evidence.findings if each.reason in FAILURES]
 
     @cached_property
-    def at_risk(self) -> list[Finding]:
+    def at_risk(self) -> list[FullFinding]:
         """The holders whose own reports show that they break unless an operator acts."""
         return [each for each, risk in self.risks.items() if risk.is_reported]
 
     @cached_property
-    def by_name(self) -> dict[tuple[str, str], Finding]:
+    def by_name(self) -> dict[tuple[str, str], FullFinding]:
         """The findings by service and holder."""
         return {(each.service, each.holder): each for each in reversed(self.evidence.findings)}
 
     @cached_property
-    def by_host(self) -> dict[str, list[Finding]]:
+    def by_host(self) -> dict[str, list[FullFinding]]:
         """The findings by the ID of their host."""
-        found: dict[str, list[Finding]] = {}
+        found: dict[str, list[FullFinding]] = {}
         for each in self.evidence.findings:
             found.setdefault(each.host_id, []).append(each)
         return found
 
-    def problems(self, most: int, search: str = "") -> list[Finding]:
+    def presence_of(self, host: Host) -> Sighting:
+        """Return whether a host that has joined is connected, and otherwise its last contact."""
+        login = Sighting(Presence.AWAY if host.is_present else Presence.GONE, host.proved_at)
+        if not host.is_present or (found := self.census.hosts.get(host.id)) is None:
+            return self.census.coverage.checked(login, self.timing.now)
+        return replace(found, last_at=max(found.last_at, host.proved_at))
+
+    def problems(self, most: int, search: str = "") -> list[FullFinding]:
         """Return the first failing holders, and the first at risk, of services with this text in their name."""
         kinds = ([each for each in kind if search in each.service][:most] for kind in (self.failing, self.at_risk))
         return [*dict.fromkeys(each for kind in kinds for each in kind)]
@@ -77,8 +92,11 @@ class Survey(Struct, frozen=True, dict=True):
     def says_the_same(self, other: Survey) -> bool:
         """Return whether both name the same holders for the same reasons."""
         mine, theirs = self.census, other.census
-        return self.evidence.findings == other.evidence.findings and (
-            (mine.behind, mine.unknown, mine.unlisted) == (theirs.behind, theirs.unknown, theirs.unlisted)
+        is_as_present = (self.evidence.away, self.evidence.unsure) == (other.evidence.away, other.evidence.unsure)
+        return (
+            is_as_present
+            and self.evidence.findings == other.evidence.findings
+            and ((mine.behind, mine.unknown, mine.unlisted) == (theirs.behind, theirs.unknown, theirs.unlisted))
         )
 
 
@@ -94,6 +112,7 @@ class _Kept(Struct):
     accounts: dict[Holder, object]  # of the holders that it names, each with its ``_standing``
     earliest: float  # monotonic time before which news cause no further census
     until: float
+    edits: object
 
 
 class Surveyor:
@@ -147,24 +166,25 @@ class Surveyor:
         ``last_contact``, this includes the reports that have arrived since the last census.
         """
         by_service: dict[str, list[Reported]] = {}
-        for each in sorted(self._reports.get(host_id, {}).values(), key=lambda each: -each.at):
-            if not each.is_void:
+        for each in self._reports.get(host_id, {}).values():
+            if not (each.is_void or (each.is_last and each.is_transient)):
                 by_service.setdefault(each.service, []).append(each)
         if self._kept is None:
             return {}
         goal, now = self._kept.goal, epoch_seconds(self._clock)
-        running = {service: goal.running(reports, now) for service, reports in by_service.items()}
-        return {service: are_confirmed(each) for service, each in running.items() if _has_goal(each, goal, now)}
+        return {service: are_confirmed(each) for service, each in by_service.items() if _has_goal(each, goal, now)}
 
     def _occasion(self) -> object:
         state, leadership = self._log.state, self._log.leadership
-        roots = state.roots_index, state.restored_index, state.revocation
+        roots = state.roots_index, disturbance(state, leadership), state.revocation, state.dismissed
         return roots, links(state, leadership), takes_reports(state, leadership)
 
     def _holds(self, kept: _Kept) -> bool:
         state, now = self._log.state, self._clock.monotonic()
         if now >= kept.until or kept.occasion != self._occasion():
             return False
+        if self._changes_presence(self._receipts.contacts_after(kept.number), kept) or self._has_lost_grant(kept):
+            kept.until = kept.earliest
         arrived, kept.number = self._receipts.after(kept.number), self._receipts.number
         standings, kept.acl_index = kept.accounts.items() if state.acl.index != kept.acl_index else (), state.acl.index
         self._note_contacts(arrived)
@@ -173,6 +193,25 @@ class Surveyor:
         ):
             kept.until = kept.earliest
         return now < kept.until
+
+    def _changes_presence(self, contacts: Iterable[Attendance], kept: _Kept) -> bool:
+        """Return whether a contact can change a finding. Otherwise only note that its host is connected."""
+        for record in contacts:
+            holder = read_holder(record.holder)
+            if record.left_at or holder.owner in kept.accounts:
+                return True
+            if holder.host_id:
+                kept.survey.census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)
+        return False
+
+    def _has_lost_grant(self, kept: _Kept) -> bool:
+        """Return whether a host reports on a service that an operator has just taken from it. Logins are no edits."""
+        state = self._log.state
+        if state.edits is kept.edits:
+            return False
+        kept.edits = state.edits
+        served = ((host_id, service) for host_id, reports in self._reports.items() for service, _ in reports)
+        return any(lacks_service(state, service, Holder(Kind.HOST, host_id)) for host_id, service in served)
 
     def _note_contacts(self, arrived: Iterable[Receipt | Reported]) -> None:
         now = epoch_seconds(self._clock)
@@ -202,14 +241,16 @@ class Surveyor:
         self._contacts = {each.host_id: each.last_contact for each in hosts}
         self._reports = {}
         for holding in hosts:
-            for report in holding.reports:
+            for report in holding.running:
                 self._note_report(holding.host_id, report)
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
-        now, lasts = self._clock.monotonic(), _lasts(survey)
+        now, lasts = self._clock.monotonic(), min(_lasts(survey), census.presence_lasts)
         earliest = now + min(_PAUSE_MAX, len(holdings) // _HOLDERS_PER_SECOND)
         accounts = {each: _standing(state, each) for each in _accounts(survey, holdings)} if lasts else {}
         until = max(earliest, now + lasts)
-        self._kept = _Kept(survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until)
+        self._kept = _Kept(
+            survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until, state.edits
+        )
         return self._kept
 
 
@@ -222,10 +263,12 @@ def _since_last_change(state: CAState, now: int) -> int | None:
     return next((abs(now - each.at) for each in state.requests.values() if each.index == state.roots_index), None)
 
 
-def _accounts(survey: Survey, holdings: Iterable[Holding]) -> set[Holder]:
-    """Return the accounts of the holders that a survey names."""
+def _accounts(survey: Survey, holdings: Sequence[Holding]) -> set[Holder]:
+    """Return the accounts of the holders that a survey names, or that are not connected."""
     named = {*survey.by_name, *((service, name) for service, names in survey.census.behind.items() for name in names)}
-    return {each.holder.owner for each in holdings if (each.service, each.name) in named} if named else set()
+    absent = [*survey.census.gone, *(holding for holding, _ in out_of_contact(holdings))]
+    listed = (holding for holding in holdings if (holding.service, holding.name) in named)
+    return {holding.holder.owner for holding in (*absent, *listed)}
 
 
 def _lasts(survey: Survey) -> float:
@@ -244,12 +287,13 @@ def _is_news(arrived: Receipt | Reported, kept: _Kept, state: CAState) -> bool:
     if read_holder(arrived.holder).owner in kept.accounts or arrived.service in kept.survey.census.unknown:
         return True
     if isinstance(arrived, Reported):
-        return arrived.obstacle in FAILURES or kept.goal.lacking(arrived) is not None
+        is_refused = lacks_service(state, arrived.service, read_holder(arrived.holder))
+        return is_refused or arrived.is_last or arrived.obstacle in FAILURES or kept.goal.lacking(arrived) is not None
     return state.active_root is None or arrived.root_id != state.active_root.id
 
 
 def _standing(state: CAState, owner: Holder) -> object:
     """Select what an operator can change about a holder: its name, its services, and whether it exists."""
     if owner.host_id and (host := state.acl.host(owner.host_id)) is not None:
-        return host.name, host.description, host.services
+        return host.name, host.description, host.services, host.is_present
     return owner.kind is Kind.TOKEN and owner.account in state.acl.tokens

@@ -9,7 +9,7 @@ import msgspec
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
-from caserver.server.holders.evidence import Finding
+from caserver.server.holders.findings import Finding
 from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.post_quantum import Consent, TrialResult
 from caserver.server.operations.request import (
@@ -24,7 +24,9 @@ from caserver.server.operations.request import (
     Writes,
     operation,
 )
+from caserver.server.operations.revocation import Details, Orders
 from caserver.server.state.settings.comparison import SettingChange
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import Stolen
 
 LEAVES_MAX = 128  # in one message between servers, and in one batch of the log
@@ -289,6 +291,7 @@ class RevocationReport(Answer, frozen=True):
     pod_seconds: int = 0  # until the pods that need these roots have new leaves without a restart
     pod_advice: tuple[str, ...] = ()  # lines with that time, and the workloads to restart
     confirmations: Confirmations | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports
+    details: Details | msgspec.UnsetType = msgspec.UNSET  # while they record presence
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=3)
@@ -303,6 +306,12 @@ class Revoke(Request[RevocationReport], frozen=True):
     delivered: tuple[str, ...] | msgspec.UnsetType = (
         msgspec.UNSET
     )  # partners with the present bundle; as ``confirmations``
+    orders: Orders | msgspec.UnsetType = msgspec.UNSET  # level 5
+
+
+@operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING, level=PRESENCE_LEVEL)
+class ReadRevocation(Request[RevocationReport], frozen=True):
+    """Return how far the latest revocation is."""
 
 
 class DenialChanged(Answer, frozen=True):

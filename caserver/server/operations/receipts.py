@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
+from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.pods import PodReceipt, Signer
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import Reported
+from caserver.server.holders.reported import NotedReport, Reported
 from caserver.server.holders.tallies import Tally
 from caserver.server.operations.request import PEER_TIMEOUT, Answer, Request, Writes, operation
 
@@ -30,6 +31,8 @@ class ReceiptPage(Answer, frozen=True):
     reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as are the next
     bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
     offer_read_at: int | msgspec.UnsetType = msgspec.UNSET  # the same for the offer to another caserver
+    noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # to release 0.5.0, as is the next one
+    contacts: tuple[Attendance, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)

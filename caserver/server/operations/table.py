@@ -22,6 +22,7 @@ from caserver.server.operations import (
     pods,
     post_quantum,
     receipts,
+    revocation,
 )
 from caserver.server.operations.request import Answer, Operation, Request
 from caserver.server.state.log import Log
@@ -29,7 +30,7 @@ from caserver.server.state.views.levels import highest_level, require_known, req
 
 OPERATIONS: Mapping[type[Request[Any]], Operation[Any]] = {
     each: each.operation
-    for module in (acl, ca, cluster, federation, grants, health, jwts, login, pods, post_quantum, receipts)
+    for module in (acl, ca, cluster, federation, grants, health, jwts, login, pods, post_quantum, receipts, revocation)
     for each in vars(module).values()
     if hasattr(each, "operation")
 }

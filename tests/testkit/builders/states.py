@@ -49,6 +49,7 @@ from caserver.server.state.stored.commands import (
     SetServiceGrant,
     SetTrial,
 )
+from caserver.server.state.stored.holders import Excusal, Steering, StrandedLeaf
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import (
@@ -65,6 +66,12 @@ from caserver.server.state.stored.model import (
     ServiceGrant,
     Stolen,
     StoredConfiguration,
+)
+from caserver.server.state.stored.revocation_commands import (
+    BeginSteeredRevocation,
+    DismissProcesses,
+    KeepStranded,
+    SteerRevocation,
 )
 from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders import acl_states, partner_states
@@ -221,6 +228,8 @@ pending_keys = st.builds(PendingKey, seals, st.binary(max_size=2), texts) | st.b
 grants = st.builds(ServiceGrant, claims, st.sampled_from([0, 900]))
 
 
+excusals = st.builds(Excusal, tuples(texts), instants.map(float))
+steerings = st.builds(Steering, st.booleans(), st.sampled_from([None, 0.0, 1.5]), excusals, tuples(texts))
 COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(Initialize, instants, st.sampled_from(["", CLUSTER_ID]), configurations, seals),
     st.builds(InitializeWithDomain, instants, st.just(CLUSTER_ID), configurations, seals, st.just("example.org")),
@@ -267,6 +276,14 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     ),
     st.builds(PruneRoots, instants, epochs, tuples(root_ids)),
     st.builds(EndRevocation, instants),
+    st.builds(
+        BeginSteeredRevocation, request_ids, instants, indexes, st.just(Stolen("all")), tuples(root_ids), steerings
+    ),
+    st.builds(SteerRevocation, request_ids, instants, steerings),
+    st.builds(DismissProcesses, request_ids, instants, texts, excusals, instants),
+    st.builds(
+        KeepStranded, instants, tuples(st.builds(StrandedLeaf, texts, texts, root_ids, indexes, instants, instants))
+    ),
     st.builds(IssueLeaves, instants, epochs, batches),
     st.builds(IssueHeldLeaves, instants, epochs, batches, tuples(texts)),
     st.builds(

@@ -35,11 +35,18 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
+from caserver.server.state.stored.holders import Excusal, Steering, StrandedLeaf
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
 from caserver.server.state.stored.results import Refused
+from caserver.server.state.stored.revocation_commands import (
+    BeginSteeredRevocation,
+    DismissProcesses,
+    KeepStranded,
+    SteerRevocation,
+)
 from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
@@ -154,7 +161,23 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
         return [partner_states.fitting(state, name, at, chance)]
     if state.level >= MACHINES_LEVEL and chance.randrange(10) == 0:
         return _machine_commands(state, name, at, chance)
+    if state.level >= PRESENCE_LEVEL and chance.randrange(10) == 0:
+        return _holder_commands(state, name, at, chance)
     return _ca_commands(data, state, earlier, name, at, chance)
+
+
+def _holder_commands(state, name, at, chance):
+    """Return some decisions about a revocation and its holders."""
+    excusal = Excusal((chance.choice("abc"),), float(at))
+    steering = Steering(chance.random() < 0.3, chance.choice([None, 60.0]), excusal, (chance.choice("ab"),))
+    roots = tuple(root.id for root in state.roots)
+    found = [
+        BeginSteeredRevocation(name, at, state.roots_index, Stolen("service", "web"), roots, steering),
+        SteerRevocation(f"steer {name}", at, steering),
+        DismissProcesses(f"dismiss {name}", at, "host a", excusal, at + 3600),
+        KeepStranded(at, (StrandedLeaf("web", f"host {chance.choice('abcde')}", "aa", state.index, at, at + 3600),)),
+    ]
+    return chance.sample(found, 2)
 
 
 def _machine_commands(state, name, at, chance):

@@ -7,14 +7,18 @@ from datetime import datetime
 from typing import Annotated
 
 from msgspec import Meta
+from msgspec.structs import asdict
 
 from caserver.server.api.documents.ca import Count, Document, instant
-from caserver.server.holders.evidence import Finding
+from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Group
+from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, WORDS, Reason
 from caserver.server.holders.risks import Risk
 from caserver.server.node.survey import Survey
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
+Verified = Annotated[Count, Meta(description="Holders whose programs have shown or acknowledged the roots.")]
+Gone = Annotated[Count, Meta(description="Holders that have shut down, or that an operator has dismissed.")]
 Written = Annotated[Count, Meta(description="Holders that have only written files.")]
 Unable = Annotated[Count, Meta(description="Holders that cannot report, and have received what they need.")]
 UnablePartners = Annotated[tuple[str, ...], Meta(description="Trust domains of the partners that count as unable.")]
@@ -42,10 +46,17 @@ class Straggler(Document, frozen=True):
     risk: Annotated[str, Meta(description="What breaks first unless it moves; empty while it is moving.")] = ""
     breaks_at: Annotated[datetime | None, Meta(description="When that happens at the latest.")] = None
     is_at_risk: Annotated[bool, Meta(description="Whether its own reports show that risk.")] = False
+    presence: Annotated[str, Meta(description="connected, away or unknown; empty for pods and partners.")] = ""
+    away_since: datetime | None = None
+    last_failure: Annotated[str, Meta(description="The code in its last report, however old that is.")] = ""
+    is_skippable: Annotated[bool, Meta(description="Whether skip-away gets past it.")] = False
+    is_skipped: bool = False
+    is_vanished: Annotated[bool, Meta(description="Whether it is an ephemeral machine that is away.")] = False
 
     @classmethod
     def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
         """Build the document."""
+        found = found if isinstance(found, FullFinding) else FullFinding(**asdict(found))
         return cls(
             found.service,
             found.holder,
@@ -59,9 +70,45 @@ class Straggler(Document, frozen=True):
             risk=risk.text if risk else "",
             breaks_at=instant(risk.at) if risk else None,
             is_at_risk=bool(risk and risk.is_reported),
+            presence=found.presence,
+            away_since=instant(found.last_contact) if found.presence == Presence.AWAY else None,
+            last_failure=found.last_failure,
+            is_skippable=found.is_skippable,
+            is_skipped=found.is_skipped,
+            is_vanished=found.is_vanished,
         )
 
     @classmethod
-    def all_of(cls, survey: Survey, findings: Iterable[Finding]) -> tuple[Straggler, ...]:
+    def all_of(cls, survey: Survey, findings: Iterable[FullFinding]) -> tuple[Straggler, ...]:
         """Build the documents of these findings, with their risks."""
         return tuple(cls.of(each, survey.risks.get(each)) for each in findings)
+
+
+class HolderGroup(Document, frozen=True):
+    """Some holders; one for each service."""
+
+    total: Count
+    vanished: Annotated[Count, Meta(description="Those of ephemeral machines that are away. They are not named.")]
+    named: Annotated[tuple[Straggler, ...], Meta(description=f"The first {NAMED_MAX}; failing ones come first.")]
+
+    @staticmethod
+    def of(group: Group) -> HolderGroup:
+        """Build the document."""
+        return HolderGroup(group.total, group.vanished, tuple(map(Straggler.of, group.named)))
+
+
+class Blockers(HolderGroup, frozen=True):
+    """The holders at which a revocation stops until an operator acts."""
+
+    skippable: Annotated[Count, Meta(description="Those that skip-away gets past.")]
+    unknown: Annotated[str, Meta(description="Why unknown holders block, too; only force gets past them.")]
+    unsure: Annotated[Count, Meta(description="Holders whose presence is unknown, so that they may block.")]
+
+    @classmethod
+    def with_doubts(cls, group: Group, unknown: str, unsure: int) -> Blockers:
+        """Build the document."""
+        return cls(**asdict(HolderGroup.of(group)), skippable=group.skippable, unknown=unknown, unsure=unsure)
+
+
+Unverified = Annotated[HolderGroup, Meta(description="Nothing waits for them, but nobody has seen their roots.")]
+CutOff = Annotated[HolderGroup, Meta(description="Earlier withdrawals have taken all their roots.")]

@@ -118,6 +118,11 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: Count
     warnings: Annotated[tuple[str, ...], Meta(description="After a write with Shared: the other owners.")] = ()
     last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
+    presence: Annotated[str, Meta(description="In lists: connected, away, gone or unknown.")] = ""
+    away_since: datetime | None = None
+    ephemeral: Annotated[bool, Meta(description="Its machine may vanish, and the host then ends with its leaves.")] = (
+        False
+    )
     problems: Annotated[tuple[Straggler, ...], Meta(description="In lists: its services that fail or are behind.")] = ()
     confirmed: Annotated[
         tuple[str, ...], Meta(description="In the status: its services whose programs use the present roots and leaf.")
@@ -146,6 +151,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
             joined_with=host.joined_with or "",
             principal=PrincipalAnswer.of(host.principal) if host.principal else None,
             kept_until=instant(host.kept_until) if host.kept_until else None,
+            ephemeral=host.is_ephemeral,
             machines=tuple(
                 Machine(each.address, each.label, each.release, instant(each.at)) for each in machines(host)
             ),
@@ -155,15 +161,18 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class HostsStatus(Document, frozen=True):
-    """Numbers of hosts, and the first of them: failing ones, those at risk, with a shared key, silent, then by name."""
+    """Numbers of hosts, and the first of them: failing ones, those at risk, with a shared key, away, then by name."""
 
     time: Annotated[datetime, Meta(description="By the clock of this server.")]
     joined: Annotated[Count, Meta(description="Without the hosts that have shut down.")]
     join_tokens: Count
     shared: Annotated[Count, Meta(description="Hosts whose key several machines use.")]
     silent: Annotated[Count, Meta(description="Hosts without a login for an hour.")]
-    missing_since_restore: Annotated[Count, Meta(description="Hosts without a login since the latest restore.")]
+    missing_since_restore: Annotated[Count, Meta(description="Hosts without a contact since the latest restore.")]
     doubt: Annotated[str, Meta(description="Why silent hosts may be running; empty if they could have logged in.")]
     failing: Annotated[Count, Meta(description="Hosts that report a failure.")]
+    away: Annotated[Count, Meta(description="Hosts that are out of contact, without the vanished ones.")]
+    vanished: Annotated[Count, Meta(description="Ephemeral machines that are out of contact.")]
+    gone: Annotated[Count, Meta(description="Hosts that have shut down, or that an operator has dismissed.")]
     matched: Count
     hosts: tuple[HostAnswer, ...]

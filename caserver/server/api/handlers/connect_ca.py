@@ -29,6 +29,7 @@ from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.gate import UNKNOWN_TOKEN
 from caserver.server.acl.permissions import Caller
 from caserver.server.api import consent, status
+from caserver.server.api.attendance import attending
 from caserver.server.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.ca import (
@@ -150,6 +151,8 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
     ``100 Continue`` with a ``Date``. A sign means that the leader has confirmed the server, and that the digest is
     unchanged. The wait lasts up to 1 s longer. There are no signs with ``stale``, with ``consistent``, or with a
     ``wait`` below 5 s.
+
+    A blocking query with a token shows that its holder is connected. A client that reports adds ``?reporter=``.
     """
     check_ca(node, call)
     call.options.flag("pem")
@@ -188,7 +191,9 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
 
 async def newer_roots(node: NodeView, call: Call, is_same: Callable[[], bool] | None = None) -> CAState:
     """Return this server's fresh state after the wait of a blocking query, and once it has roots."""
-    if not await block(node, call, with_servers(node, call.options, roots_index), is_same):
+    with attending(node, call):
+        has_waited = await block(node, call, with_servers(node, call.options, roots_index), is_same)
+    if not has_waited:
         await refresh(node, call.options)
     state = node.log.state
     return await initialized(node, call) if state.active_root is None else state
@@ -412,8 +417,7 @@ async def put_sign(node: NodeView, call: Call) -> Reply:
 
     A client that reports adds ``?reporter=``. If a host, or a caller with ``?holder=``, omits it, the earlier reports
     of that holder no longer count, because an older workload agent has taken over. A new ``Reporter`` of such a holder
-    also replaces a reporter that has been silent since. If the silent reporter may trust a revoked or withdrawn root,
-    the first 8 characters of both must be equal.
+    also replaces a reporter that is not connected, if the first 8 characters of both are equal.
     """
     check_ca(node, call)
     body = documents.decode_sign(call.text)

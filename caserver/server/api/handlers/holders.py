@@ -11,25 +11,35 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import replace
 
+from caserver.errors import InvalidQuery
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document
 from caserver.server.api.documents.holders import (
     AtRisk,
+    Blockers,
     Confirmed,
+    CutOff,
     DueSeconds,
     Failing,
+    Gone,
+    HolderGroup,
     Moving,
     Straggler,
     Unable,
     UnablePartners,
+    Unverified,
+    Verified,
     Written,
 )
-from caserver.server.api.freshness import fresh_state
+from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.ca_status import Doubt
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.rotation.revocation_time import RevocationTime, revocation_time
 from caserver.server.holders.evidence import add_partners, unable_partners
+from caserver.server.holders.findings import Group
+from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import Goal
+from caserver.server.operations.revocation import DismissHolders
 from caserver.server.state.machine.federation_apply import partners_of
 
 NAMED = 100  # holders of each kind in an answer
@@ -78,14 +88,19 @@ class Holders(Document, frozen=True):
     holders: Annotated[
         tuple[Straggler, ...], Meta(description=f"The first {NAMED} that fail, that are at risk, and that are behind.")
     ]
-    unattended: Annotated[
-        tuple[str, ...],
-        Meta(description=f"The first {NAMED} with a silent agent that is behind, and a later one at another place."),
-    ]
+    unattended: Annotated[tuple[str, ...], Meta(description="Always empty: such holders count as behind.")]
     unknown: Doubt
     reissue_seconds: Annotated[int, Meta(description="Until all running holders have asked for new leaves.")]
     due_seconds: DueSeconds
     revocation: Annotated[RevocationWaits | None, Meta(description="Null if a revocation would keep the active root.")]
+    blockers: Annotated[Blockers, Meta(description="Of a revocation that would begin now.")]
+    away: HolderGroup
+    unverified: Unverified
+    cut_off: CutOff
+    verified: Verified
+    gone: Gone
+    awaited: Annotated[Count, Meta(description="Holders that are behind, without absent ones that are cut off.")]
+    awaited_away: Annotated[Count, Meta(description="Those of them that skip-away gets past.")]
 
 
 async def get_holders(node: NodeView, call: Call) -> Reply:
@@ -107,9 +122,9 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     evidence = replace(evidence)  # the surveyor keeps its own
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
-    unattended = sorted(evidence.unattended)
-    if timing.is_early:  # such an agent may be healthy, and just later than the other one
-        evidence.moving, unattended = evidence.moving + len(unattended), []
+    awaited = [
+        finding for finding in evidence.behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED
+    ]
     document = Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,
@@ -120,10 +135,36 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         failing=len(found.failing),
         at_risk=len(found.at_risk),
         holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
-        unattended=tuple(unattended[:NAMED]),
+        unattended=(),
         unknown=found.census.doubt(),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
         due_seconds=evidence.due_seconds(timing.now),
         revocation=RevocationWaits.of(waits) if waits else None,
+        blockers=Blockers.with_doubts(Group.of(evidence.blockers), found.census.next_doubt(), evidence.unsure),
+        away=HolderGroup.of(Group.of(evidence.away)),
+        unverified=HolderGroup.of(Group.of(evidence.unverified)),
+        cut_off=HolderGroup.of(Group.of(evidence.cut_off)),
+        verified=evidence.verified,
+        gone=len(found.census.gone),
+        awaited=len(awaited),
+        awaited_away=sum(finding.is_skippable for finding in awaited),
     )
     return json_reply(node, call, document)
+
+
+async def dismiss(node: NodeView, call: Call) -> Reply:
+    """Declare a holder gone for good, so that no change waits for it and no signal names it.
+
+    This concerns only its processes that are not connected, and lasts until they call again. Its leaves stay valid. The
+    answer lists the holders that this request has dismissed.
+    """
+    check_ca(node, call)
+    options = call.options
+    options.only("name", "vanished", "plan")
+    name = options.flags.get("name")
+    if name == "" or (name is None) != options.flag("vanished"):
+        raise InvalidQuery("Give either the name of a holder with ?name=, or ?vanished; nothing has changed")
+    request = DismissHolders(name, dry_run=options.flag("plan"))
+    answer = await node.leader.execute(call.writer(node, request), request)
+    await reached(node, answer.index)
+    return json_reply(node, call, HolderGroup.of(answer.holders))

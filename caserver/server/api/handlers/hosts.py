@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from heapq import nsmallest
 
 from msgspec import UNSET
@@ -20,6 +21,7 @@ from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.authority.grants.claims import address_warnings, sharing_warnings
+from caserver.server.holders.presence import Presence
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.server.state.stored.acl import new_id
@@ -87,9 +89,17 @@ async def list_hosts(node: NodeView, call: Call) -> Reply:
 
 def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     """Add what a host has reported. ``acl:read`` shows this of hosts; other holders need ``operator:read``."""
+    if host.expires_at is not None:  # a join token
+        return HostAnswer.of(host)
+    seen = survey.presence_of(host)
     contact = max(host.proved_at, node.surveyor.last_contact(host.id))
-    problems = Straggler.all_of(survey, survey.by_host.get(host.id, ()))
-    return replace(HostAnswer.of(host), last_contact=instant(contact) if contact else None, problems=problems)
+    return replace(
+        HostAnswer.of(host),
+        last_contact=instant(contact) if contact else None,
+        presence=seen.presence,
+        away_since=instant(seen.last_at) if seen.presence is Presence.AWAY else None,
+        problems=Straggler.all_of(survey, survey.by_host.get(host.id, ())),
+    )
 
 
 def _with_reports(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
@@ -110,29 +120,51 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
     now, restored = epoch_seconds(node.clock), node.log.state.restored_index
     search, found = call.options.flags.get("search", "").lower(), []
-    joined = shared = silent = missing = 0
-    for host in (each for each in acl.hosts.values() if each.is_present):
-        has_clones, is_late = is_shared(host), is_silent(host, now)
-        joined, shared, silent = joined + 1, shared + has_clones, silent + is_late
-        missing += host.modify_index <= restored
-        if not search or search in _words(host) or (len(search) >= _ID_PART and search in host.id):
-            rank = host.id not in failing, host.id not in at_risk, not has_clones, not is_late, not host.name
+    counts = Counter[str]()
+    for host in (host for host in acl.hosts.values() if host.expires_at is None):
+        facts = _facts(host, survey.presence_of(host).presence, now, restored)
+        counts.update(facts)
+        if host.is_present and _matches(host, search):
+            needs = host.id in failing, host.id in at_risk, "shared" in facts, "away" in facts
+            rank = *(not need for need in needs), "vanished" in facts, "silent" not in facts, not host.name
             found.append((rank, host.name or "", host.id, host.credential))
-        if joined % _AT_ONCE == 0:
+        if counts["joined"] % _AT_ONCE == 0:
             await node.clock.sleep(0)
     document = HostsStatus(
         time=instant(now),
-        joined=joined,
+        joined=counts["joined"],
         join_tokens=sum(each.expires_at is not None for each in acl.hosts.values()),
-        shared=shared,
-        silent=silent,
-        missing_since_restore=missing,
-        doubt=silence_doubt(acl, now) if silent else "",
+        shared=counts["shared"],
+        silent=counts["silent"],
+        missing_since_restore=counts["missing"],
+        doubt=silence_doubt(acl, now) if counts["silent"] else "",
+        away=counts["away"],
+        vanished=counts["vanished"],
+        gone=counts["gone"],
         failing=len(failing),
         matched=len(found),
         hosts=tuple(_with_reports(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
     )
     return acl_reply(node, call, document, acl)
+
+
+def _facts(host: Host, presence: Presence, now: int, restored_index: int) -> set[str]:
+    """Name the counts of the status that include a host."""
+    if not host.is_present:
+        return {"gone"}
+    facts = {
+        "joined": True,
+        "shared": is_shared(host),
+        "silent": is_silent(host, now),
+        "missing": host.modify_index <= restored_index and presence is not Presence.CONNECTED,
+        "vanished" if host.is_ephemeral else "away": presence is Presence.AWAY,
+        "gone": presence is Presence.GONE,
+    }
+    return {name for name, holds in facts.items() if holds}
+
+
+def _matches(host: Host, search: str) -> bool:
+    return not search or search in _words(host) or (len(search) >= _ID_PART and search in host.id)
 
 
 def _words(host: Host) -> str:

@@ -13,25 +13,44 @@ from caserver.pki.spiffe import check_service_name
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.api.documents.holders import (
+    Blockers,
     Confirmed,
+    CutOff,
     DueSeconds,
+    Gone,
+    HolderGroup,
     Moving,
     Straggler,
     Unable,
     UnablePartners,
+    Unverified,
+    Verified,
     Written,
 )
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.holders.evidence import unable_partners
 from caserver.server.holders.reported import RevocationStep, takes_reports
-from caserver.server.operations.ca import RevocationReport, Revoke
-from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
+from caserver.server.operations.ca import ReadRevocation, RevocationReport, Revoke
+from caserver.server.operations.revocation import Details, Orders
+from caserver.server.state.stored.holders import SETTLE_MAX
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.views.levels import require_level
 
 _ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
+_FINISHES = (
+    "Whether the leader takes the steps. It and the next members are absent while a server of release 0.4.0 runs."
+)
 _UNCHECKED = "Holders that are not behind and have files, but in whose programs no check has ruled out the old roots."
 _KINDS: dict[str, Literal["host", "token", "service"]] = {"host": "host", "accessor-id": "token", "service": "service"}
+
+
+class RevocationWait(Document, frozen=True):
+    """A time that must pass before the next step."""
+
+    cause: Annotated[str, Meta(description="A code.")]
+    seconds: Annotated[int, Meta(description="That are left.")]
+    text: str
 
 
 class RevocationStatus(Document, frozen=True):
@@ -63,6 +82,17 @@ class RevocationStatus(Document, frozen=True):
     moving: Moving | UnsetType = UNSET
     due_seconds: DueSeconds | UnsetType = UNSET
     undelivered: Annotated[tuple[str, ...] | UnsetType, Meta(description="Partners that need a new file.")] = UNSET
+    finishes: Annotated[bool | UnsetType, Meta(description=_FINISHES)] = UNSET
+    on_hold: bool | UnsetType = UNSET
+    settle_seconds: Annotated[float | UnsetType | None, Meta(description="Null: the default.")] = UNSET
+    fault: Annotated[str | UnsetType, Meta(description="Why the last step of the leader has failed.")] = UNSET
+    waits: Annotated[tuple[RevocationWait, ...] | UnsetType, Meta(description="The longest first.")] = UNSET
+    blockers: Blockers | UnsetType = UNSET
+    skipped: HolderGroup | UnsetType = UNSET
+    unverified: Unverified | UnsetType = UNSET
+    cut_off: CutOff | UnsetType = UNSET
+    verified: Verified | UnsetType = UNSET
+    gone: Gone | UnsetType = UNSET
 
     @classmethod
     def of(cls, report: RevocationReport, state: CAState) -> RevocationStatus:
@@ -81,23 +111,56 @@ class RevocationStatus(Document, frozen=True):
             pod_seconds=report.pod_seconds,
             pod_advice=report.pod_advice,
         )
-        if not (found := report.confirmations):
-            return document
-        members = asdict(found) | {"unable_partners": unable_partners(state, found.findings)}
-        return replace(document, behind=tuple(map(Straggler.of, members.pop("findings"))), **members)
+        if found := report.confirmations:
+            members = asdict(found) | {"unable_partners": unable_partners(state, found.findings)}
+            document = replace(document, behind=tuple(map(Straggler.of, members.pop("findings"))), **members)
+        return _with_details(document, report.details) if report.details else document
+
+
+def _with_details(document: RevocationStatus, details: Details) -> RevocationStatus:
+    return replace(
+        document,
+        behind=tuple(map(Straggler.of, details.behind)),
+        finishes=details.finishes,
+        on_hold=details.is_held,
+        settle_seconds=details.settle,
+        fault=details.fault,
+        waits=tuple(RevocationWait(**asdict(wait)) for wait in details.waits),
+        blockers=Blockers.with_doubts(details.blockers, details.unknown, details.unsure),
+        skipped=HolderGroup.of(details.skipped),
+        unverified=HolderGroup.of(details.unverified),
+        cut_off=HolderGroup.of(details.cut_off),
+        verified=details.verified,
+        gone=details.gone,
+    )
 
 
 async def revoke(node: NodeView, call: Call) -> Reply:
     """Begin or continue a revocation, which replaces the root so that stolen leaves stop working.
 
     Begin with ``?host=``, ``?accessor-id=``, ``?service=`` or ``?all``. Without them, the request continues the latest
-    revocation up to ``?step=``. A step waits until holders have followed the step before it. ``?delivered=`` for the
-    last bundle needs a request without ``?step=``. The revocation is finished when ``RootIDs`` is empty.
+    revocation. With ``?finish``, the leader takes all further steps; watch them at ``/v1/connect/ca/revocation``.
+    Otherwise the request goes up to ``?step=``, and ``?delivered=`` for the last bundle needs a request without
+    ``?step=``. A step waits until holders have followed the step before it. ``?force`` is never stored, so repeat it with
+    ``?step=withdraw``. The revocation is finished when ``RootIDs`` is empty.
     With ``?accessor-id=``, ``?bar`` also refuses all JWTs of the subject that has got the token by a login.
     """
     check_ca(node, call)
     options = call.options
-    options.only(*_KINDS, "all", "bar", "step", "force", "leave-root", "delivered", "plan")
+    options.only(
+        *_KINDS,
+        "all",
+        "bar",
+        "step",
+        "force",
+        "leave-root",
+        "delivered",
+        "plan",
+        "finish",
+        "hold",
+        "settle",
+        "skip-away",
+    )
     step = options.flags.get("step", RevocationStep.ROTATE)
     if step not in tuple(RevocationStep):
         raise InvalidQuery(f"Invalid step; use one of {', '.join(RevocationStep)}")
@@ -108,9 +171,33 @@ async def revoke(node: NodeView, call: Call) -> Reply:
         leave_root=options.flag("leave-root"),
         dry_run=options.flag("plan"),
         delivered=_delivered(node, call),
+        orders=_orders(node, call),
     )
     report = await node.leader.execute(call.writer(node, request), request)
     return json_reply(node, call, RevocationStatus.of(report, node.log.state))
+
+
+async def get_revocation(node: NodeView, call: Call) -> Reply:
+    """Return how far the latest revocation is, what it waits for, and which holders block it."""
+    check_ca(node, call)
+    report = await node.leader.execute(call.caller(node), ReadRevocation())
+    return json_reply(node, call, RevocationStatus.of(report, node.log.state))
+
+
+def _orders(node: NodeView, call: Call) -> Orders | UnsetType:
+    options = call.options
+    settle = options.seconds("settle") if "settle" in options.flags else None
+    orders = Orders(options.flag("hold"), settle, options.flag("skip-away"))
+    if settle is not None and not (options.flags["settle"] and 0 <= settle <= SETTLE_MAX):
+        raise InvalidQuery(f'Invalid settle value "{options.flags["settle"][:64]}"; use a duration from 0s to 1h')
+    if orders.hold and (options.flag("finish") or "step" in options.flags):
+        raise InvalidQuery("?hold takes no step, so leave out ?finish and ?step")
+    if orders.hold or options.flag("finish"):
+        require_level(node.log.state, node.log.leadership, PRESENCE_LEVEL, "a revocation that the leader finishes")
+        return orders
+    if orders != Orders():
+        raise InvalidQuery("?settle and ?skip-away need ?finish")
+    return UNSET
 
 
 def _delivered(node: NodeView, call: Call) -> tuple[str, ...] | UnsetType:

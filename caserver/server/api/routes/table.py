@@ -35,6 +35,7 @@ from caserver.server.api.documents.ca import (
     Success,
 )
 from caserver.server.api.documents.grants import GrantChange, GrantedLeaf, GrantResult, GrantsRequest, ServiceGrants
+from caserver.server.api.documents.holders import HolderGroup
 from caserver.server.api.documents.pods import HeldPods, PodResults, PodsReport, PodsRequest
 from caserver.server.api.documents.servers import (
     AuditEntries,
@@ -94,6 +95,7 @@ from caserver.server.operations.grants import ChangeGrant, RenewLeaves
 from caserver.server.operations.pods import SignForPods
 from caserver.server.operations.post_quantum import MakeTrial, ReadTrial
 from caserver.server.operations.request import Request
+from caserver.server.operations.revocation import DismissHolders
 
 _Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]
@@ -175,6 +177,8 @@ ROUTES: tuple[Route, ...] = (
             ),
             Parameter("longest", "Sends a sign of life after each `wait`, for at most this long.", Duration),
             Parameter("digest", "With `longest`: the X-Caserver-Digest of the last answer."),
+            Parameter("reporter", "The Reporter of the caller's reports; shows that this process is connected."),
+            _HOLDER,
         ),
         metadata=True,
         ready=connect_ca.ready_roots,
@@ -230,6 +234,20 @@ ROUTES: tuple[Route, ...] = (
         Parameter("step", "The last step to take; wait for MayWithdraw before each later one.", RevocationStep),
         Parameter("force", "Cuts off holders that are behind or unknown after the reissue window.", _Flag),
         Parameter("delivered", "Partners that have got the present bundle as a file, with commas between them."),
+        Parameter("finish", "Lets the leader take all further steps, and ends a hold.", _Flag),
+        Parameter("hold", "Lets the leader take no further step.", _Flag),
+        Parameter("settle", "With finish: the least time that programs get to load each step.", Duration),
+        Parameter("skip-away", "With finish: does not wait for the holders that are away now.", _Flag),
+        _PLAN,
+    ),
+    _report("/v1/connect/ca/revocation", revocation.get_revocation, revocation.RevocationStatus),
+    _action(
+        "/v1/connect/ca/dismiss",
+        holders.dismiss,
+        DismissHolders,
+        HolderGroup,
+        Parameter("name", "A holder as lists show it, or the name or ID of a host."),
+        Parameter("vanished", "All ephemeral machines that are away.", _Flag),
         _PLAN,
     ),
     Route(

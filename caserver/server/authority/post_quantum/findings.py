@@ -17,8 +17,8 @@ from caserver.errors import InvalidConfig
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, Verdict
 from caserver.server.authority.post_quantum.rules import Question
-from caserver.server.holders.census import Census, Holding
-from caserver.server.holders.reported import Goal
+from caserver.server.holders.census import Census
+from caserver.server.holders.holding import Holding
 from caserver.server.operations.ca import Plan
 from caserver.server.operations.post_quantum import Consent, TrialFinding, TrialResult
 from caserver.server.state.stored.model import CAState
@@ -53,11 +53,11 @@ def progress(census: Census, trial_id: str) -> Progress:
     return Progress(answers, answers == len(running) and not census.awaits_reports)
 
 
-def result_of(state: CAState, census: Census, question: Question, trial_id: str, now: int) -> TrialResult:
+def result_of(state: CAState, census: Census, question: Question, trial_id: str) -> TrialResult:
     """Sort the services by their worst holder."""
-    goal, holders = Goal.of_rotation(state), defaultdict[str, dict[str, list[str]]](dict)
+    holders = defaultdict[str, dict[str, list[str]]](dict)
     for holding in census.holdings:
-        for reason in _reasons(holding, goal, trial_id, now):
+        for reason in _reasons(holding, trial_id):
             holders[holding.service].setdefault(reason, []).append(holding.name)
     accepting, refusing, unchecked = list[str](), list[TrialFinding](), list[TrialFinding]()
     for service, by_reason in sorted(holders.items()):
@@ -73,13 +73,13 @@ def result_of(state: CAState, census: Census, question: Question, trial_id: str,
     return TrialResult(question.root, question.leaves, tuple(accepting), tuple(refusing), tuple(unchecked))
 
 
-def _reasons(holding: Holding, goal: Goal, trial_id: str, now: int) -> set[str]:
+def _reasons(holding: Holding, trial_id: str) -> set[str]:
     """Return the reasons of all processes of a holder; an empty one stands for acceptance."""
     if not holding.reports:
         return {_NO_REPORTS}
     answered = [each for each in holding.reports if each.trial == trial_id]
     found = {"" if each.verdict == Verdict.ACCEPTS else _WORDS.get(each.verdict, _SILENT) for each in answered}
-    return found | {_SILENT for each in goal.running(holding.reports, now) if each.trial != trial_id}
+    return found | {_SILENT for each in holding.running if each.trial != trial_id}
 
 
 def _unknown(state: CAState, census: Census) -> Iterator[str]:

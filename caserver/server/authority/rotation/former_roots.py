@@ -6,10 +6,11 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 
 import structlog
+from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.common.awaiting import wait_at_most
@@ -28,6 +29,7 @@ from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import AFTER_RESTORE, Census, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
+from caserver.server.holders.excusals import stranded_by
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.server.holders.reasons import WORDS, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
@@ -44,9 +46,11 @@ from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, OWN_R
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.commands import DropLinks, PruneRoots
 from caserver.server.state.stored.custody import Keeper
+from caserver.server.state.stored.holders import StrandedLeaf
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBatch, RequestRecord
 from caserver.server.state.stored.results import Applied, Refused
+from caserver.server.state.stored.revocation_commands import KeepStranded
 from caserver.server.state.views.key_fates import destroys, key_warnings
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import offered
@@ -61,6 +65,7 @@ from caserver.server.state.views.partner_views import (
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning
+_COMMAND_BYTES = 128 << 10  # half of what the log takes
 _CHAINED = "Pods have chains that end at this root, so verifiers of whole chains, such as java-spiffe, will reject them"
 
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
@@ -161,9 +166,12 @@ class FormerRoots:
         self._census = census
         self._clock = clock
 
-    async def change(self, write: Write, request: RootRequest) -> Plan:
-        """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible."""
-        if isinstance(request, ShortenChains) and not request.dry_run:
+    async def change(self, write: Write, request: RootRequest, *, has_waited: bool = False) -> Plan:
+        """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible.
+
+        ``has_waited``: the caller has decided how long partners and readers of the bundle get, as a revocation does.
+        """
+        if isinstance(request, ShortenChains) and not (request.dry_run or has_waited):
             await self._await_partners(request.root_id)
         return await write.once(partial(self._change, request), repeated=_repeated, turn=self._tasks)
 
@@ -192,14 +200,30 @@ class FormerRoots:
             if request.dry_run:
                 return Plan.refused(exc)
             raise
-        if not request.dry_run and plan.effect is not Effect.NOTHING:  # before the census, which may wait for a server
+        census = None
+        if isinstance(command, PruneRoots) and state.level >= KeepStranded.level and not request.dry_run:
+            census = await self._census(state)
+            await _keep(attempt, stranded_by(census, command.root_ids), command.at)
+        if not request.dry_run and plan.effect is not Effect.NOTHING:
             plan = replace(plan, index=await _commit(attempt, request, command))
         if isinstance(command, PruneRoots):
-            losses = _losses(state, census := await self._census(state), command.root_ids, command.at)
+            census = census or await self._census(state)
+            losses = _losses(state, census, command.root_ids, command.at)
             is_stolen = any(each.distrusted_at is not None for each in state.roots if each.id in command.root_ids)
             losses += [OLD_ROOTS] if is_stolen and census.pods and not request.dry_run else []
             plan = replace(plan, warnings=(*losses, *plan.warnings))
         return plan
+
+
+async def _keep(attempt: Attempt, stranded: Iterable[StrandedLeaf], now: int) -> None:
+    """Store the leaves in as many commands as their size needs."""
+    parts = defaultdict[int, list[StrandedLeaf]](list)
+    size = 0
+    for leaf in stranded:
+        size += len(encode(leaf))
+        parts[size // _COMMAND_BYTES].append(leaf)
+    for part in parts.values():
+        await attempt.commit(KeepStranded(now, tuple(part)))
 
 
 async def _commit(attempt: Attempt, request: RootRequest, command: commands.Command) -> int:

@@ -1,8 +1,8 @@
 """Ends stolen leaves, on the leader: stop new leaves for the thief, rotate, shorten the chains, withdraw the old roots.
 
-Each request reads from the state what is left, and takes the steps that are possible now. So any leader continues, and a
-repeated request has no second effect. A step needs the evidence that the holders have followed the former one, and so does
-the end. The caller waits in between.
+The state says what is left, so any leader continues, and a repeated request has no second effect. A step needs the evidence
+that the holders have followed the former one, and so does the end. If the revocation has a course, the leader takes each step
+as soon as ``revocation_progress.next_move`` allows it. Otherwise, as below level 5, a caller requests each step.
 
 A second revocation joins an unfinished revocation, and rotates again. A request for the same host or token only continues
 the unfinished revocation. After the end, that request starts a new revocation only if another host or token was deleted
@@ -14,37 +14,44 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from math import ceil
 
 import structlog
-from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
+from msgspec import UNSET
+from msgspec.structs import asdict, replace
 
-from caserver.common.backoff import Backoff
+from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.quoting import first_few
-from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized, PermissionDenied, Unavailable
+from caserver.errors import (
+    CaserverError,
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    NotInitialized,
+    PermissionDenied,
+    Unavailable,
+)
 from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.authority.machines.revoking import bar_steps, departure_warnings
+from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
-from caserver.server.authority.rotation.former_roots import pods_ending_with
-from caserver.server.authority.rotation.revocation_progress import Verdict, judge
+from caserver.server.authority.rotation.revocation_progress import Move
+from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
 from caserver.server.authority.rotation.rotation import Rotation
-from caserver.server.authority.writes import Attempt, Submit, Write
+from caserver.server.authority.writes import Attempt, OwnWrite, Write
 from caserver.server.holders.census import TakeCensus
-from caserver.server.holders.evidence import Timing
-from caserver.server.holders.pods import OLD_ROOTS, PodLeaves
+from caserver.server.holders.excusals import to_skip
+from caserver.server.holders.pods import PodLeaves
 from caserver.server.holders.reissue import urgent_window
-from caserver.server.holders.reported import RevocationStep, takes_reports
+from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.ca import (
-    Confirmations,
     DistrustRoot,
     Plan,
+    ReadRevocation,
     RevocationReport,
     Revoke,
     RotateRoot,
@@ -52,16 +59,27 @@ from caserver.server.operations.ca import (
     WithdrawRoot,
 )
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, submit
+from caserver.server.state.log import Log
+from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.revocation import begin_revocation, is_unfinished, revoked_roots
+from caserver.server.state.machine.revocation import course_of, is_unfinished, revoked_roots
 from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
-from caserver.server.state.stored.model import CARoot, CAState, Revocation, RootID, Stolen
+from caserver.server.state.stored.holders import Excusal, Steering
+from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.stored.results import Refused
+from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, SteerRevocation
+from caserver.server.state.views.partner_views import unconfirmed_rotation
 
-NAMED_MAX = 100  # holders in a report
 _SHOWN_MAX = 64  # characters of an unknown name
-_LOOK_EVERY = (2.0, 30.0)  # seconds until the first and the last look at an open revocation
+# Seconds between two looks of the leader. They grow with the time that a step has taken, and with the cost of a census.
+_PAUSE_MIN, _PAUSE_BLOCKED, _PAUSE_MAX = 0.25, 4.0, 10.0
+_PAUSE_SHARE, _HOLDERS_PER_SECOND = 0.04, 2000
+_ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
+_ALLOWED = {  # by the last step of a request
+    RevocationStep.ROTATE: {Move.END},
+    RevocationStep.SHORTEN: {Move.SHORTEN, Move.END},
+    RevocationStep.WITHDRAW: {Move.SHORTEN, Move.WITHDRAW, Move.END},
+}
 
 Step = RotateRoot | DistrustRoot | ShortenChains | WithdrawRoot
 TakeStep = Callable[[Write, Step], Awaitable[Plan]]
@@ -91,29 +109,62 @@ class Revocations:
         self._take = take
         self._rotation = rotation
         self._census = census
-        self._reissued = reissued
-        self._pod_leaves = pod_leaves
+        self._observer = Observer(log, census=census, reissued=reissued, pod_leaves=pod_leaves, gate=gate, clock=clock)
         self._gate = gate
         self._tokens = tokens
         self._guard = guard
         self._clock = clock
         self._turn = asyncio.Lock()  # two callers must not both find that the root needs a rotation
-        self._ended: Revocation | None = None  # below level 4, only the leader remembers an end
-        self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
-        self._leaves: tuple[object, int] = None, 0  # see ``_window``
+        self._latest: Look | None = None  # all who watch share it
+        self._fault = ""  # why the last attempt of the leader has failed
 
     async def run(self) -> None:
-        """End an open revocation when its holders have confirmed it, also if nobody continues it; until cancelled."""
+        """Finish each revocation that needs no caller, until cancelled."""
+        self._latest = None
         while True:
-            await self._log.changed(_awaits_only_holders, False)
-            backoff = Backoff(*_LOOK_EVERY)
-            while _awaits_only_holders(self._log.state, self._log.leadership):
-                await self._clock.sleep(backoff.next())
-                with suppress(CaserverError):  # the next look tries again
-                    async with self._turn:
-                        if not self._guard.fault() and _awaits_only_holders(self._log.state, self._log.leadership):
-                            report = await self._report(self._log.state, Revoke(None))
-                            await self._end(partial(submit, self._log), report)
+            await self._log.changed(_needs_no_caller, False)
+            if await self.look():
+                seen = occasion_of(self._log.state)
+                await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
+            else:
+                await self._clock.sleep(_PAUSE_MAX)
+
+    async def look(self) -> bool:
+        """Take the steps that the leader may take by itself now; return False if that has failed."""
+        request = Revoke(None, RevocationStep.WITHDRAW)
+        caller = Caller(source=self._log.leadership.node, request_id=f"revocation {self._log.state.index}")
+        write = OwnWrite(caller, request, log=self._log, gate=self._gate, clock=self._clock)
+
+        async def advance(attempt: Attempt) -> None:
+            if _needs_no_caller(attempt.state, self._log.leadership):
+                await self._continue(write, attempt, request)
+
+        try:
+            await write.each_time(advance, turn=self._turn, prepare=partial(self._prepare, request))
+        except CaserverError as exc:
+            if exc.detail != self._fault:
+                _log.warning("the revocation cannot go on; retrying", error=exc.detail)
+            self._fault = exc.detail
+        else:
+            self._fault = ""
+        return not self._fault
+
+    def _pause(self) -> float:
+        holders = self._latest.holders if self._latest else 0
+        pause = min(_PAUSE_SHARE * self._observer.waited(), _PAUSE_BLOCKED)
+        return min(max(_PAUSE_MIN, pause, holders / _HOLDERS_PER_SECOND), _PAUSE_MAX)
+
+    async def read(self, _caller: Caller, _request: ReadRevocation) -> RevocationReport:
+        """Return how far the latest revocation is; NotFound if there was none."""
+        await self._log.barrier()  # a deposed leader could show the end of the former revocation
+        state = self._log.state
+        if not state.revocation:
+            raise NotFound("this cluster has had no revocation")
+        look = self._latest
+        if look is None or look.occasion != occasion_of(state) or self._clock.monotonic() - look.at > 2 * self._pause():
+            look = await self._look(Revoke(None))
+        fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
+        return replace(look.report, details=look.report.details and replace(look.report.details, fault=fault))
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
@@ -134,11 +185,14 @@ class Revocations:
         is_repeated = write.record_in(before) is not None
         _require_files(before, request.delivered or ())
         command = self._beginning(before, attempt.caller, request, is_repeated=is_repeated)
+        decision = command if is_repeated else await self._with_orders(attempt, request, command)
         if request.dry_run:
-            report = await self._plan(write, begin_revocation(before, command)[0] if command else before, request)
+            report = await self._plan(write, apply(before, decision)[0] if decision else before, request)
         else:
-            await _begin(attempt, command)
-            report = await self._continue(write, attempt, request)
+            await _store(attempt, decision)
+            report = await self._continue(
+                write, attempt, replace(request, delivered=UNSET) if request.orders else request
+            )
         stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
         if stolen is None:
             return report
@@ -167,58 +221,91 @@ class Revocations:
         root_ids = plans.roots_to_revoke(state, stolen, now, leave_root=request.leave_root)
         return BeginRevocation(caller.request_id, now, state.roots_index, stolen, root_ids)
 
+    async def _with_orders(
+        self, attempt: Attempt, request: Revoke, beginning: BeginRevocation | None
+    ) -> BeginRevocation | SteerRevocation | None:
+        """Return one command with the beginning and the orders, so that a lost leader cannot separate them."""
+        state = attempt.state
+        if not (request.orders and (beginning or is_unfinished(state))):
+            return beginning
+        skip = Excusal()
+        if request.orders.skip_away:
+            after = apply(state, beginning)[0] if beginning else state
+            skip = to_skip(after, await self._census(after, always=True), self._clock.now().timestamp())
+        steering = Steering(request.orders.hold, request.orders.settle, skip, request.delivered or ())
+        if beginning:
+            return BeginSteeredRevocation(**asdict(beginning), steering=steering)
+        return SteerRevocation(attempt.caller.request_id, epoch_seconds(self._clock), steering)
+
     async def _plan(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
         gone = plans.roots_to_go(state, epoch_seconds(self._clock))
-        changes, steps, warnings = _changes(state, gone), list[str](), list[str]()
+        changes, steps, warnings = plans.root_changes(state, gone), list[str](), list[str]()
         for change in changes:
             dry_run = replace(change, dry_run=True)
             plan = await self._take(write.step(dry_run, write.caller.request_id), dry_run)
             if plan.faults and change is changes[0]:  # a later change may need this one
                 raise InvalidRequest(f"the revocation would stop before its end: {'; '.join(plan.faults)}")
             steps.append(_described(state, change, plan))
-            warnings += plan.warnings if isinstance(change, RotateRoot) else ()
+            warnings += _warnings(state, change, plan)
         steps += ["Wait until the honest holders have new leaves, then shorten the chains."] if gone else []
         steps += [_removal(root.id) for root in gone]
-        report = await self._report(state, replace(request, force=False))
-        report = replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
-        return replace(report, reissue_left=0) if changes else report
-
-    async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
-        before, steps, warnings = attempt.state, list[str](), list[str]()
-        while changes := _changes(self._log.state, self._gone()):
-            plan = await self._step(write, changes[0], steps)
-            warnings += plan.warnings if isinstance(changes[0], RotateRoot) else ()
-
-        async def look() -> RevocationReport:
-            # The delivered file is outdated after a change of the roots, also after that by an earlier attempt.
-            is_same = _root_ids(self._log.state) == _root_ids(before)
-            is_same &= request.step is RevocationStep.ROTATE or bool(revoked_roots(before))
-            return await self._report(self._log.state, request if is_same else replace(request, delivered=UNSET))
-
-        report = await look()
-        if request.step is not RevocationStep.ROTATE and report.may_withdraw and self._gone():
-            index = self._log.state.roots_index
-            for root in self._gone():
-                await self._step(write, ShortenChains(root.id), [])
-            report = report if self._log.state.roots_index == index else await look()
-            if request.step is RevocationStep.WITHDRAW and report.may_withdraw:
-                while gone := self._gone():
-                    await self._step(write, WithdrawRoot(gone[0].id), [])
-                steps += map(_removal, report.root_ids)
-                report = replace(await look(), unknown=report.unknown)  # the ledger has dropped those leaves
-        report = await self._end(attempt.submit, report)
+        report = (await self._observer.look(state, delivered=request.delivered or ())).report
         return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
 
-    async def _end(self, propose: Submit, report: RevocationReport) -> RevocationReport:
-        """End the revocation if its roots are withdrawn, and no holder is left to wait for."""
+    async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
+        """Take the steps up to that of the request, as far as the holders allow."""
+        before = attempt.state
+        is_held = _is_held(self._log.state)
+        if is_held and request.step is not RevocationStep.ROTATE:
+            raise Conflict(_ON_HOLD)
+        steps = list[str]()
+        warnings = list[str]()
+        while (not is_held or request.stolen) and (changes := plans.root_changes(self._log.state, self._gone())):
+            warnings += _warnings(before, changes[0], await self._step(write, changes[0], steps))
+        # The delivered file is outdated after a change of the roots, also after that by an earlier attempt.
+        is_late = request.step is not RevocationStep.ROTATE and not revoked_roots(before)
+        if is_late or _root_ids(self._log.state) != _root_ids(before):
+            request = replace(request, delivered=UNSET)
+        report = await self._advance(write, attempt, request, steps)
+        return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
+
+    async def _advance(self, write: Write, attempt: Attempt, request: Revoke, steps: list[str]) -> RevocationReport:
+        """Carry out the moves after the rotation."""
+        look = await self._look(request)
+        unknown = look.report.unknown  # a withdrawal drops those leaves from the ledger
+        while look.move in _ALLOWED[request.step]:
+            if look.move is Move.END:
+                return replace(await self._end(attempt, look.report), unknown=unknown)
+            for root in self._gone():
+                await self._step(write, ShortenChains(root.id), [])
+            if look.occasion != occasion_of(self._log.state):  # the holders must follow first
+                look = await self._look(request)
+                unknown = look.report.unknown
+            elif Move.WITHDRAW in _ALLOWED[request.step]:
+                while gone := self._gone():
+                    await self._step(write, WithdrawRoot(gone[0].id), [])
+                steps += map(_removal, look.report.root_ids)
+                look = await self._look(replace(request, delivered=UNSET))
+            else:
+                break
+        return replace(look.report, unknown=unknown)
+
+    async def _look(self, request: Revoke) -> Look:
+        """Judge the present state. A census takes time, and no step may rest on the evidence for other roots."""
+        look = await self._observer.look(self._log.state, force=request.force, delivered=request.delivered or ())
+        while look.occasion != occasion_of(self._log.state):
+            look = await self._observer.look(self._log.state, force=request.force)
+        if not (request.force or request.delivered):
+            self._latest = look
+        return look
+
+    async def _end(self, attempt: Attempt, report: RevocationReport) -> RevocationReport:
         state = self._log.state
-        if not (state.revocation and report.root_ids and report.may_withdraw) or revoked_roots(state):
-            return report
         if state.level >= EndRevocation.level:
-            await propose(EndRevocation(epoch_seconds(self._clock)))
+            await attempt.submit(EndRevocation(epoch_seconds(self._clock)))
         else:
-            self._ended = state.revocation
+            self._observer.ended = state.revocation or None
         _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
         return replace(report, root_ids=())
 
@@ -233,99 +320,40 @@ class Revocations:
         except (Unavailable, PermissionDenied):
             raise
         except CaserverError as exc:
-            raise Conflict(f"{exc.detail}\nThe revocation is unfinished; afterwards, repeat the command") from exc
+            afterwards = "the leader goes on by itself" if course_of(state) else "repeat the command"
+            raise Conflict(f"{exc.detail}\nThe revocation is unfinished; afterwards, {afterwards}") from exc
         steps.append(_described(state, step, plan))
         return plan
 
-    async def _report(self, state: CAState, request: Revoke) -> RevocationReport:
-        """Return how far the holders are. After the withdrawal, the report has the withdrawn roots until ``_end``."""
-        now = epoch_seconds(self._clock)
-        gone = plans.roots_to_go(state, now)
-        going = _going(state, gone)
-        has_ended = not gone and self._is_closed(state.revocation)
-        report = _bare_report(state, () if has_ended else going, tuple(plans.limits(state, self._gate.mode)))
-        if not going:
-            return report
 
-        timing = Timing.of(state, now, self._window(state), waited=self._waited())
-        census = await self._census(state, always=True)
-        has_reports = takes_reports(state, self._log.leadership)
-        if has_reports and not has_ended:
-            delivered: Sequence[str] = request.delivered or ()
-        else:  # a server of an earlier release cannot pass on that a file was delivered, so no partner is waited for
-            delivered = [each.trust_domain for each in partners_of(state)]
-        verdict = judge(state, census, going, timing, force=request.force, delivered=delivered)
-
-        # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
-        are_roots_ready = not _changes(state, gone)
-        may_withdraw = has_ended or (verdict.may_go_on and are_roots_ready)
-
-        pod_leaves = self._pod_leaves(state)
-        pods = pods_ending_with(state, pod_leaves, going, now)
-        warnings = [*report.warnings, *plans.blind_spots(verdict, census, going), *departure_warnings(state)]
-        if pod_leaves:
-            warnings.append(OLD_ROOTS)
-        behind = verdict.evidence.behind
-        return replace(
-            report,
-            warnings=tuple(warnings),
-            pod_seconds=pods.seconds if gone else 0,
-            pod_advice=pods.lines(),
-            may_withdraw=may_withdraw,
-            reissue_left=verdict.seconds_left,
-            holders_behind=len(behind),
-            behind=tuple((each.service, each.holder) for each in behind[:NAMED_MAX]),
-            unknown=verdict.unknown,
-            confirmations=_confirmations(verdict, now) if has_reports else UNSET,
-        )
-
-    def _is_closed(self, revocation: Revocation | UnsetType) -> bool:
-        """Whether the state, or below level 4 this leader, has recorded the end of the revocation."""
-        if not revocation:
-            return False
-        return revocation.is_open is False or revocation == self._ended
-
-    def _window(self, state: CAState) -> float:
-        """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a step."""
-        occasion = state.roots_index, state.revocation
-        if self._leaves[0] != occasion:
-            self._leaves = occasion, self._reissued(state)
-        return urgent_window(state, self._leaves[1])
-
-    def _waited(self) -> float:
-        """Return the seconds that holders have had for the present step under this leader."""
-        state, now = self._log.state, self._clock.monotonic()
-        step = self._log.leadership.term, [(root.id, root.active, root.intermediates) for root in state.roots]
-        if step != self._step_seen[0]:
-            self._step_seen = step, now
-        return now - self._step_seen[1]
+async def _store(attempt: Attempt, command: BeginRevocation | SteerRevocation | None) -> None:
+    if isinstance(command, SteerRevocation):
+        await attempt.commit_once(command)
+    elif command is not None:
+        if isinstance(result := await attempt.submit(command), Refused):
+            raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
+        _log.warning("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
 
 
-async def _begin(attempt: Attempt, command: BeginRevocation | None) -> None:
-    if command is None:
-        return
-    if isinstance(result := await attempt.submit(command), Refused):
-        raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
-    _log.warning("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
+def _needs_no_caller(state: CAState, _leadership: Leadership) -> bool:
+    """Select whether the leader goes on by itself. Without a course, it only records the end."""
+    course = course_of(state)
+    return is_unfinished(state) and (not course.is_held if course else not revoked_roots(state))
 
 
-def _awaits_only_holders(state: CAState, _leadership: Leadership) -> bool:
-    return is_unfinished(state) and not revoked_roots(state)
+def _is_held(state: CAState) -> bool:
+    course = course_of(state)
+    return course is not None and course.is_held and is_unfinished(state)
 
 
-def _going(state: CAState, gone: Sequence[CARoot]) -> tuple[RootID, ...]:
-    """Return the roots that holders must drop: those that are still listed, or otherwise those that were withdrawn."""
-    if gone:
-        return tuple(root.id for root in gone)
-    return state.revocation.root_ids if state.revocation else ()
+def _occasion(state: CAState, _leadership: Leadership) -> object:
+    return occasion_of(state)
 
 
-def _bare_report(state: CAState, root_ids: tuple[RootID, ...], warnings: tuple[str, ...]) -> RevocationReport:
-    """Return a report without evidence about holders."""
-    if not state.revocation:
-        return RevocationReport(stolen=(), root_ids=root_ids, steps=(), warnings=warnings, valid_until=None)
-    stolen, valid_until = tuple(map(str, state.revocation.stolen)), state.revocation.valid_until or None
-    return RevocationReport(stolen=stolen, root_ids=root_ids, steps=(), warnings=warnings, valid_until=valid_until)
+def _warnings(state: CAState, step: Step, plan: Plan) -> list[str]:
+    """Return the warnings of a rotation that the revocation does not have in other words."""
+    repeated = [*unconfirmed_rotation(state)]
+    return [warning for warning in plan.warnings if warning not in repeated] if isinstance(step, RotateRoot) else []
 
 
 def _root_ids(state: CAState) -> list[RootID]:
@@ -338,33 +366,6 @@ def _require_files(state: CAState, delivered: Sequence[str]) -> None:
     for name in (each for each in delivered if each not in known):
         remedy = f"name one of: {first_few(known)}" if known else "there is none, so leave it out"
         raise InvalidRequest(f'delivered: "{name[:_SHOWN_MAX]}" is no partner with the profile file; {remedy}')
-
-
-def _confirmations(verdict: Verdict, now: int) -> Confirmations:
-    evidence = verdict.evidence
-    return Confirmations(
-        step=verdict.step,
-        confirmed=evidence.confirmed,
-        unchecked=evidence.unchecked,
-        written=evidence.written,
-        unable=evidence.unable,
-        moving=evidence.moving,
-        due_seconds=evidence.due_seconds(now),
-        undelivered=tuple(evidence.undelivered),
-        findings=tuple(evidence.behind[:NAMED_MAX]),
-    )
-
-
-def _changes(state: CAState, gone: list[CARoot]) -> list[RotateRoot | DistrustRoot]:
-    """Return the changes that must precede the withdrawal; the first one replaces the active root, if that must go."""
-    compromised = state.revocation.compromised if state.revocation else ()
-    found = list[RotateRoot | DistrustRoot]()
-    for root in sorted(gone, key=lambda each: not each.active):
-        if root.id in compromised and root.distrusted_at is None:
-            found.append(DistrustRoot(root_id=root.id))
-        elif root.active:
-            found.append(RotateRoot())
-    return found
 
 
 def _first_steps(state: CAState, stolen: Stolen) -> list[str]:

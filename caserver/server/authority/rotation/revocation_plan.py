@@ -12,8 +12,11 @@ from caserver.server.authority.machines.revoking import login_warnings, new_bar,
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict
 from caserver.server.holders.census import AFTER_RESTORE, Census
+from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import Kind
+from caserver.server.holders.reasons import Reason
 from caserver.server.holders.reported import RevocationStep
+from caserver.server.operations.ca import DistrustRoot, RotateRoot
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
 from caserver.server.state.machine.removals import removals_of
@@ -39,6 +42,14 @@ _OPEN = "connections that are open stay open; restart the services that the thie
 _UNSEEN = (
     "an older host whose agent does not run, and any other holder that cannot report, may keep the old roots unnoticed"
 )
+_UNAWAITED = {
+    Reason.REPLACED: (
+        "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
+        "its program still runs, restart it with a holder of its own"
+    ),
+    Reason.REMOVED: "no agent serves these services any more; if a program still runs, stop it",
+    Reason.PORT_CLOSED: "the port in check is closed, so nobody has seen the roots of these programs",
+}
 _AT_START = (
     "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
     "ones until you restart them, unless exec_roots does that"
@@ -144,6 +155,18 @@ def roots_to_go(state: CAState, now: int) -> list[CARoot]:
     return sorted(found, key=lambda root: -root.epoch)
 
 
+def root_changes(state: CAState, gone: list[CARoot]) -> list[RotateRoot | DistrustRoot]:
+    """Return the changes that must precede the withdrawal; the first one replaces the active root, if that must go."""
+    compromised = state.revocation.compromised if state.revocation else ()
+    found = list[RotateRoot | DistrustRoot]()
+    for root in sorted(gone, key=lambda each: not each.active):
+        if root.id in compromised and root.distrusted_at is None:
+            found.append(DistrustRoot(root_id=root.id))
+        elif root.active:
+            found.append(RotateRoot())
+    return found
+
+
 def limits(state: CAState, mode: ACLMode) -> list[str]:
     """Say what the latest revocation cannot end."""
     revocation, found = state.revocation, []
@@ -165,26 +188,34 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
 def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> list[str]:
     """Say what the holders cannot confirm."""
     evidence = verdict.evidence
-    found = [_UNSEEN] if evidence.has_unseen or not evidence.reporting_hosts else []
-    found += [_AT_START]
+    found = [_AT_START] if evidence.unverified or evidence.has_unseen or not evidence.reporting_hosts else []
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += [READERS] if verdict.has_readers else []
-    if evidence.taken_over and verdict.step is RevocationStep.WITHDRAW:  # until then, a replica may still report
-        found.append(
-            "an agent that has not confirmed counts as replaced, because a later one has its holder and its state path; if "
-            f"its program still runs, restart it with a holder of its own: {first_few(evidence.taken_over)}"
-        )
     deleted = census.deleted_under(going)
     if barred := sorted(printable(owner.account) for owner in deleted if owner.kind is Kind.LOGIN):
         found.append(
             "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "
             f"stop it, or give it another identity: {first_few(barred)}"
         )
+    return found
+
+
+def unverified_holders(verdict: Verdict) -> list[str]:
+    """Name the holders that nothing waits for, in the words that commands of release 0.4.0 show."""
+    evidence = verdict.evidence
+    found = [_UNSEEN] if evidence.has_unseen or not evidence.reporting_hosts else []
+    for reason, text in _UNAWAITED.items() if verdict.step is RevocationStep.WITHDRAW else ():
+        if holders := [finding for finding in evidence.unverified if finding.reason == reason]:
+            found.append(f"{text}: {_names(holders)}")
     if evidence.cut_off:
         found.append(
-            f"these holders were cut off before, and may accept these stolen leaves, too: {first_few(evidence.cut_off)}"
+            f"these holders were cut off before, and may accept these stolen leaves, too: {_names(evidence.cut_off)}"
         )
     return found
+
+
+def _names(findings: Sequence[FullFinding]) -> str:
+    return first_few([f"{finding.service} on {finding.holder}" for finding in findings])
 
 
 def other_ways(state: CAState, stolen: Stolen) -> list[str]:

@@ -1,4 +1,4 @@
-"""Decides from the evidence whether a revocation may take its next step. Pure functions.
+"""Decides from the evidence which step a revocation takes next. Pure functions.
 
 Some holders cannot confirm a step, so they get a fixed time after the rotation. That time is at least 30 seconds if there
 is a partner or a holder that cannot report, or if an honest machine may not be known yet, as after a restore. It is 75
@@ -7,7 +7,8 @@ seconds if programs poll the SPIFFE bundle.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from enum import Enum, auto
 from math import ceil
 
 from msgspec import Struct
@@ -16,12 +17,33 @@ from caserver.common.text.quoting import first_few
 from caserver.server.holders.census import Census
 from caserver.server.holders.evidence import Evidence, Timing, add_partners, weigh
 from caserver.server.holders.identity import Holder, Kind
+from caserver.server.holders.presence import Presence
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, RevocationStep
+from caserver.server.operations.revocation import Cause, Wait
+from caserver.server.state.stored.holders import Course
 from caserver.server.state.stored.model import CAState, RootID, Stolen
 from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
 
+SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _NAMED_MAX = 5  # services with unknown holders
+_LOADED = {
+    RevocationStep.ROTATE: "the new root",
+    RevocationStep.SHORTEN: "their new chains",
+    RevocationStep.WITHDRAW: "the new trust bundle",
+}
+
+
+class Move(Enum):
+    """The next action of a revocation after its rotation."""
+
+    WAIT = auto()
+    SHORTEN = auto()
+    WITHDRAW = auto()
+    END = auto()
+
+
+_AFTER = {RevocationStep.ROTATE: Move.SHORTEN, RevocationStep.SHORTEN: Move.WITHDRAW, RevocationStep.WITHDRAW: Move.END}
 
 
 class Verdict(Struct, frozen=True):
@@ -30,71 +52,116 @@ class Verdict(Struct, frozen=True):
     step: RevocationStep
     evidence: Evidence
     unknown: str  # why further holders may be behind
-    seconds_left: int  # of the waits for holders that show nothing; or of the window, while some are behind
-    may_go_on: bool
+    timers: tuple[Wait, ...]  # for holders that show nothing
     has_readers: bool  # other programs fetch the SPIFFE bundle
+
+    def is_held_up(self, *, force: bool) -> bool:
+        """Return whether a holder is awaited. Nothing that it reports holds up ``force`` longer than a healthy one would."""
+        if force:
+            return bool(self.evidence.moving_reporters)
+        if self.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
+            return bool(self.evidence.awaited)
+        return bool(self.unknown) or not all(finding.is_skipped for finding in self.evidence.behind)
+
+
+def next_move(verdict: Verdict, course: Course | None, calm_for: float, *, force: bool) -> tuple[Move, list[Wait]]:
+    """Choose the next step, and return it with the timers that still run.
+
+    ``calm_for`` are the seconds since this leader has last waited for a holder. A step that comes too early cuts off honest
+    services, and an end that comes too early says "revoked" while they accept the thief.
+    """
+    # A reader of the bundle needs no token, so it may be the thief.
+    waits = [wait for wait in verdict.timers if not (force and wait.cause == Cause.READERS)]
+    if verdict.is_held_up(force=force) or (course and course.is_held):
+        return Move.WAIT, waits
+    if course and (left := _settle_time(verdict, course) - calm_for) > 0:
+        waits.append(Wait(Cause.SETTLE, ceil(left), f"programs get time to load {_LOADED[verdict.step]}"))
+    return Move.WAIT if waits else _AFTER[verdict.step], waits
+
+
+def _settle_time(verdict: Verdict, course: Course) -> float:
+    """A reload command may end before its program has loaded anything, so only a verified holder needs no time at the end."""
+    evidence = verdict.evidence
+    given = SETTLE if course.settle is None else course.settle
+    if verdict.step is RevocationStep.WITHDRAW:
+        return given if evidence.unverified else 0.0
+    is_confirmed = evidence.confirmed and not (evidence.written or evidence.has_unseen or verdict.unknown)
+    return 0.0 if is_confirmed and course.settle is None else given
 
 
 def judge(
-    state: CAState,
-    census: Census,
-    going: Sequence[RootID],
-    timing: Timing,
-    *,
-    force: bool,
-    delivered: Collection[str],
+    state: CAState, census: Census, going: Sequence[RootID], timing: Timing, *, delivered: Collection[str]
 ) -> Verdict:
-    """Judge the holders while the roots in ``going`` leave the trust bundle, or after they have left.
-
-    Nothing that a holder reports can hold up ``force`` beyond the time that a healthy one gets.
-    """
+    """Judge the holders while the roots in ``going`` leave the trust bundle, or after they have left."""
     goal = Goal.without(state, going)
     evidence = weigh(state, census, goal, timing, going=going)
     add_partners(evidence, state, goal, timing, delivered)
-    has_readers = census.is_bundle_read or evidence.serves_bundle
-    # After a start of the servers, holders that they have not heard yet need time to report.
-    starting = ceil(max(0.0, GRACE - census.running_for))
-    if starting and not census.awaits_reports:
-        starting = 0
-    if goal.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
-        may_end = not (starting or (evidence.moving_reporters if force else evidence.awaited))
-        return Verdict(goal.step, evidence, "", starting, may_end, has_readers)
-    unknown = _doubt(census, going)
-    waits: list[float] = [
-        polling_time(state),
-        POLLED_WITHIN if (census.is_bundle_read if force else has_readers) else 0,
+    is_withdrawn = goal.step is RevocationStep.WITHDRAW
+    timers = [
+        _reconnection(census, evidence),
+        *(() if is_withdrawn else _fixed_times(state, census, evidence, going, timing)),
     ]
-    if unseen_holders(census, evidence, going, state.revocation.stolen if state.revocation else ()):
-        waits += [RENEW_WINDOW_MIN, timing.window]
-    timer = max(starting, _left(state, max(waits), timing.now))
-    left = max(timer, _left(state, timing.window, timing.now) if evidence.behind else 0)
-    is_held_up = evidence.moving_reporters if force else evidence.behind or unknown
-    return Verdict(goal.step, evidence, unknown, left, not (timer or is_held_up), has_readers)
+    return Verdict(
+        step=goal.step,
+        evidence=evidence,
+        unknown="" if is_withdrawn else _doubt(census, going),
+        timers=tuple(wait for wait in timers if wait.seconds),
+        has_readers=census.is_bundle_read or evidence.serves_bundle,
+    )
+
+
+def _reconnection(census: Census, evidence: Evidence) -> Wait:
+    """Return the time that agents get after a start, an election or a restore, while one may be missing for that reason."""
+    starting = GRACE - census.running_for if census.awaits_reports else 0
+    is_unsure = any(finding.presence == Presence.UNKNOWN for finding in evidence.behind)
+    seconds = max(0, starting, census.coverage.known_in if is_unsure else 0)
+    return Wait(Cause.RECONNECTING, ceil(seconds), "agents get time to reconnect after a change among the servers")
+
+
+def _fixed_times(
+    state: CAState, census: Census, evidence: Evidence, going: Sequence[RootID], timing: Timing
+) -> Iterator[Wait]:
+    rotated_at = state.active_root.activated_at if state.active_root else 0
+    routine = max(RENEW_WINDOW_MIN, timing.window)
+    stolen = state.revocation.stolen if state.revocation else ()
+
+    def after(began: int, seconds: float) -> int:
+        is_plausible = began <= timing.now + seconds  # otherwise a clock was wrong
+        return ceil(max(0, began + seconds - timing.now)) if is_plausible else 0
+
+    yield Wait(Cause.PARTNERS, after(rotated_at, polling_time(state)), "partners fetch our bundle, and confirm nothing")
+    if census.is_bundle_read or evidence.serves_bundle:
+        yield Wait(
+            Cause.READERS, after(rotated_at, POLLED_WITHIN), "a program reads our SPIFFE bundle, and confirms nothing"
+        )
+    if unseen := unseen_holders(census, evidence, going, stolen):
+        yield Wait(Cause.UNSEEN, after(rotated_at, routine), f"there is a fixed time for {unseen}")
+    if deleted := census.deleted_under(going) - {Holder(Kind.HOST, thief.id) for thief in stolen}:
+        deleted_at = min(rotated_at, max(_deleted_at(state, owner) or rotated_at for owner in deleted))
+        text = "a host or token was just deleted, and its machine may return with a new one"
+        yield Wait(Cause.DELETION, after(deleted_at, routine), text)
+    if evidence.behind:  # a skipped agent that runs after all calls within this time
+        yield Wait(Cause.REISSUE, after(rotated_at, timing.window), "holders order their new leaves in turn")
+
+
+def _deleted_at(state: CAState, owner: Holder) -> int:
+    """Return the latest time at which a host or token may have been deleted; 0 if that is unknown, as below level 4."""
+    if not state.edits:
+        return 0
+    return max(1, state.edits.latest.get(f"{owner.kind}/{owner.account}", state.edits.complete_after))
 
 
 def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], stolen: Sequence[Stolen]) -> str:
-    """Name the holders that get a fixed time because they may show nothing; empty if reports cover all holders.
-
-    An honest machine whose token was replaced counts as deleted until it calls. So only a stolen host is known to be gone.
-    """
-    deleted = census.deleted_under(going)
-    deleted -= {Holder(Kind.HOST, each.id) for each in stolen if each.kind == "host"}
-    is_token_stolen = any(each.kind == "token" for each in stolen)
+    """Name the holders that get a fixed time because they may show nothing; empty if reports cover all holders."""
     causes = {
         "holders that cannot report": evidence.has_unseen and evidence.unable,
         "unknown holders (a backup was restored)": census.restored.intersection(going),
         "unknown holders (some leaves have no known holder)": census.has_gaps or census.doubt(going),
         "holders that are behind and do not report": evidence.has_unseen,
-        "unknown holders (a host or token was deleted)": deleted or is_token_stolen,
+        "honest holders of the stolen token": any(thief.kind == "token" for thief in stolen),
         "unknown holders (no reporting holder would remain)": not evidence.reporting_hosts,
     }
     return next((holders for holders, applies in causes.items() if applies), "")
-
-
-def _left(state: CAState, seconds: float, now: int) -> int:
-    """Return how much of a time after the latest rotation is left."""
-    began = state.active_root.activated_at if state.active_root else 0
-    return ceil(max(0, began + seconds - now)) if began <= now + seconds else 0  # otherwise a clock was wrong
 
 
 def _doubt(census: Census, going: Sequence[RootID]) -> str:

@@ -35,6 +35,7 @@ from caserver.server.state.machine.grants_apply import (
     with_freed_templates,
     without_expired_names,
 )
+from caserver.server.state.machine.holders_apply import dismiss_processes, keep_stranded, without_expired_holders
 from caserver.server.state.machine.host_ends import with_later_ends
 from caserver.server.state.machine.inheritance import inheritance_of, next_epoch
 from caserver.server.state.machine.jwt_apply import add_jwt_keys, set_jwt_settings
@@ -43,7 +44,7 @@ from caserver.server.state.machine.pending_key import pending_after
 from caserver.server.state.machine.removals import bar_roots, readmit_roots, remember_chain
 from caserver.server.state.machine.request_ids import recent, refuse_duplicate, with_request
 from caserver.server.state.machine.restore_apply import apply_restore
-from caserver.server.state.machine.revocation import after_return, begin_revocation, end_revocation
+from caserver.server.state.machine.revocation import after_return, begin_revocation, end_revocation, steer_revocation
 from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
 from caserver.server.state.machine.theft import Theft
 from caserver.server.state.machine.trial_apply import set_trial
@@ -98,6 +99,12 @@ from caserver.server.state.stored.model import (
     StoredConfiguration,
 )
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
+from caserver.server.state.stored.revocation_commands import (
+    BeginSteeredRevocation,
+    DismissProcesses,
+    KeepStranded,
+    SteerRevocation,
+)
 
 Step = tuple[CAState, Result]
 
@@ -362,7 +369,7 @@ def expire_leaves(state: CAState, command: ExpireLeaves) -> Step:
     index = state.next_index
     ledger = expired(state.ledger, command.at)
     return replace(
-        without_expired_names(state, command.at),
+        without_expired_holders(without_expired_names(state, command.at), command.at),
         index=index,
         ledger=ledger,
         leaves_index=state.leaves_index if ledger.leaf_count == state.ledger.leaf_count else index,
@@ -555,7 +562,11 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     EndCleanup: end_cleanup,
     PruneRoots: prune_roots,
     BeginRevocation: begin_revocation,
+    BeginSteeredRevocation: begin_revocation,
+    SteerRevocation: steer_revocation,
     EndRevocation: end_revocation,
+    DismissProcesses: dismiss_processes,
+    KeepStranded: keep_stranded,
     IssueLeaves: issue_leaves,
     IssueHeldLeaves: issue_leaves,
     RecordSerials: record_serials,

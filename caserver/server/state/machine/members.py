@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from caserver.server.state.machine.federation_apply import restored_federation, restored_sequence
 from caserver.server.state.machine.grants_apply import restored_grants
+from caserver.server.state.machine.holders_apply import restored_dismissals
 from caserver.server.state.machine.inheritance import restored_inheritance
 from caserver.server.state.machine.jwt_apply import restored_issuer, without_jwt_keys
 from caserver.server.state.machine.pending_key import without_pending_key
@@ -30,6 +31,7 @@ from caserver.server.state.machine.restore_rules import (
     restored_removals,
     restored_roots,
 )
+from caserver.server.state.machine.revocation import restored_revocation
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.machine.theft import Theft, with_distrusted_root, without_key_copies
 from caserver.server.state.stored.jwt_issuer import key_purpose
@@ -188,9 +190,11 @@ MEMBERS: Mapping[str, Member] = {
         sealed={"": SealedName("hmac", None, lambda _rest: HMAC_KEY_PURPOSE)},
         audit=Audit.OMITTED,  # all of it is secret
     ),
-    # Each leaf has an audit line of its own, and so have the beginning and the end of a revocation.
+    # Each leaf has an audit line of its own, and so have each dismissal and each decision about a revocation.
     "ledger": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "revocation": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "stranded": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "dismissed": Member(restore=restored_dismissals, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "revocation": Member(restore=restored_revocation, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     # The decisions of operators about callers, services and partners.
     "acl": Member(restore=restored_acl, theft=unchanged, sealed={}, audit=Audit.SHOWN),
     "denied": Member(restore=restored_denials, theft=unchanged, sealed={}, audit=Audit.SHOWN),

@@ -1,12 +1,12 @@
 """Revocations in the state: their beginning, and what they keep away. Pure functions.
 
-Only beginning and end are commands. The other steps are a rotation and withdrawals, and the trust bundle tells how far they are.
+Only beginning, course and end are commands. The steps are a rotation and withdrawals, and the trust bundle tells how far they are.
 """
 
 from __future__ import annotations
 
 from immutables import Map
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.errors import InvalidCSR
@@ -17,11 +17,14 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens
 from caserver.server.state.machine.removals import removals_of, with_removals
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.acl import ACLState, with_hosts, with_tokens
 from caserver.server.state.stored.commands import BeginRevocation, DeleteHost, DeleteToken, EndRevocation
+from caserver.server.state.stored.holders import Course, Steering
 from caserver.server.state.stored.login import Bar
 from caserver.server.state.stored.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
+from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, SteerRevocation
 
 STOLEN_MAX = 100  # identities that an unfinished revocation names
 _WITHDRAWN_MAX = 100  # roots that it keeps of earlier ones
@@ -66,6 +69,58 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         revocation=replace(_joined(state, command), deletions=latest_deletions(after)),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "revoked")),
     ), Applied(index)
+
+
+def steer_revocation(state: CAState, command: SteerRevocation) -> tuple[CAState, Result]:
+    """Change the course of the unfinished revocation."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if not (state.revocation and is_unfinished(state)):
+        return state, Refused(Reason.INVALID, "no revocation is unfinished")
+    index = state.next_index
+    course = _steered(state, state.revocation.course or Course(), command.steering)
+    return replace(
+        state,
+        index=index,
+        revocation=replace(state.revocation, course=course, is_open=True),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "steered")),
+    ), Applied(index)
+
+
+def course_of(state: CAState) -> Course | None:
+    """Return the course of the latest revocation; None if its caller takes the steps."""
+    return (state.revocation and state.revocation.course) or None
+
+
+def deliveries(state: CAState, course: Course | None) -> tuple[str, ...]:
+    """Return the partners that have the present trust bundle as a file. Each change of the bundle needs a new file."""
+    return course.delivered if course and course.delivered_roots == _bundle(state) else ()
+
+
+def _bundle(state: CAState) -> tuple[str, ...]:
+    return tuple(root.id for root in state.roots)
+
+
+def _steered(state: CAState, course: Course, steering: Steering) -> Course:
+    delivered = tuple(sorted({*deliveries(state, course), *steering.delivered}))
+    return Course(
+        is_held=steering.is_held,
+        settle=course.settle if steering.settle is None else steering.settle,
+        skipped=course.skipped.update(dict.fromkeys(steering.skip.ids, steering.skip.at)),
+        delivered=delivered,
+        delivered_roots=_bundle(state) if delivered else (),
+    )
+
+
+def restored_revocation(restore: RestoreInputs) -> Revocation | UnsetType:
+    """Return the revocation that belongs to the roots. An unfinished one is on hold, and loses its skips and deliveries.
+
+    The restored state may lack holders, or bring back the access of the thief. So an operator must decide to go on.
+    """
+    revocation = restore.root_source.revocation
+    if not (revocation and revocation.course and is_unfinished(restore.root_source)):
+        return revocation
+    return replace(revocation, course=Course(is_held=True, settle=revocation.course.settle))
 
 
 def end_revocation(state: CAState, _command: EndRevocation) -> tuple[CAState, Result]:
@@ -133,7 +188,14 @@ def _joined(state: CAState, command: BeginRevocation) -> Revocation:
         compromised=tuple(each for each in root_ids if each in compromised),
         valid_until=max([0, *(_last_leaf(state, each, command.at) for each in state.roots if each.id not in root_ids)]),
         is_open=bool(withdrawn or root_ids) if state.level >= EndRevocation.level else UNSET,
+        course=_first_course(state, before, command),
     )
+
+
+def _first_course(state: CAState, before: Revocation, command: BeginRevocation) -> Course | UnsetType:
+    """A further revocation keeps the settle time and the hold of an unfinished one. It inherits no skip."""
+    kept = Course(before.course.is_held, before.course.settle) if before.course else UNSET
+    return _steered(state, kept or Course(), command.steering) if isinstance(command, BeginSteeredRevocation) else kept
 
 
 def _last_leaf(state: CAState, root: CARoot, now: int) -> int:

@@ -30,9 +30,11 @@ from caserver.server.state.stored.model import (
     PendingKey,
     RootID,
     ServiceGrant,
-    Stolen,
     StoredConfiguration,
 )
+from caserver.server.state.stored.revocation_commands import BeginRevocation as BeginRevocation  # noqa: PLC0414
+from caserver.server.state.stored.revocation_commands import EndRevocation as EndRevocation  # noqa: PLC0414
+from caserver.server.state.stored.revocation_commands import HolderCommand, RevocationCommand
 from caserver.server.state.stored.sealed import Sealed
 
 
@@ -197,26 +199,6 @@ class DropLinks(BaseCommand, frozen=True):
     at: int
     expect_index: Index  # of the roots
     links: tuple[tuple[RootID, str], ...]  # a root, and one of its intermediates: PEM, or its ``link_name``
-
-
-class BeginRevocation(BaseCommand, frozen=True):
-    """Stop new leaves for a thief, and announce the roots that must go. A host or token is deleted in the same step."""
-
-    level: ClassVar[int] = 3
-
-    request_id: str
-    at: int
-    expect_index: Index  # of the roots
-    stolen: Stolen
-    root_ids: tuple[RootID, ...]
-
-
-class EndRevocation(BaseCommand, frozen=True):
-    """Close the latest revocation: its holders have confirmed the withdrawal, or the operator has skipped them."""
-
-    level: ClassVar[int] = 4
-
-    at: int
 
 
 class IssueLeaves(BaseCommand, frozen=True):
@@ -570,8 +552,8 @@ Command = (
     | AbortChange
     | EndCleanup
     | PruneRoots
-    | BeginRevocation
-    | EndRevocation
+    | RevocationCommand
+    | HolderCommand
     | IssueLeaves
     | IssueHeldLeaves
     | RecordSerials

@@ -15,6 +15,7 @@ from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.custody import Custody, Keeper
 from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.federation import BundleSequence, Federation
+from caserver.server.state.stored.holders import Course, Dismissal, StrandedLeaf
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 from caserver.server.state.stored.login import Bar, Claim, Principal
@@ -309,6 +310,7 @@ class Revocation(Value, frozen=True):
     valid_until: int  # last expiry of stolen leaves under roots that stay; 0: there are none
     deletions: tuple[bytes, str] = (b"", "")  # ``latest_deletions`` at the beginning; it covers all up to these
     is_open: bool | UnsetType = UNSET  # the holders have yet to confirm the withdrawal; level 4
+    course: Course | UnsetType = UNSET  # the leader takes its steps; level 5
 
 
 class PendingKey(Value, frozen=True):
@@ -386,6 +388,8 @@ class CAState(Value, frozen=True):
     inheritance: Inheritance | UnsetType = UNSET
     edits: Edits | UnsetType = UNSET
     trial: str | UnsetType = UNSET  # ID of the trial of ML-DSA chains that holders are asked to make
+    dismissed: Map[str, Dismissal] | UnsetType = UNSET  # by process
+    stranded: tuple[StrandedLeaf, ...] | UnsetType = UNSET
 
     @property
     def level(self) -> int:

@@ -117,6 +117,11 @@ def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[str]
         yield f"services of the partners {names} reject the new leaves until they have the new root; {_CHECK}"
     elif names := first_few(lacking_root(state)):
         yield f"the partners {names} have not even confirmed the present root; {_CHECK}"
+    yield from unconfirmed_rotation(state)
+
+
+def unconfirmed_rotation(state: CAState) -> Iterator[str]:
+    """Warn of partners that confirm no new root. A revocation has a warning of its own about them."""
     if names := _names(each for each in partners_of(state) if each.remote is None):
         yield (
             f"the partners {names} confirm nothing. Unless they fetch our bundle by themselves, give them the new one "

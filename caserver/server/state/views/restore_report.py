@@ -14,6 +14,7 @@ from caserver.server.state.machine.device_keys import keys_in_use, predates_dest
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import barred_in, bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
+from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
@@ -27,6 +28,10 @@ from caserver.server.state.views.partner_views import bundle_problem
 Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
 
+_ON_HOLD = (
+    "the restore puts the unfinished revocation on hold, and services still accept the stolen leaves; "
+    "afterwards, run: caserver connect ca revoke -continue"
+)
 UNKNOWN_PAST = (
     "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
     "and delete tokens, hosts, partners and used join tokens again; restart pods that have leaves of a signer (`caserver help restore`)"
@@ -73,7 +78,8 @@ def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int,
             effects.items(), key=lambda each: (each[0][0] != "root", each[0][0], each[1], each[0])
         )
     )
-    return RestoreReport(changes, tuple(_warnings(before, snapshot, after, changes, is_own=is_own)))
+    held = [_ON_HOLD] if is_unfinished(after) and course_of(after) else []
+    return RestoreReport(changes, (*held, *_warnings(before, snapshot, after, changes, is_own=is_own)))
 
 
 def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:

@@ -35,6 +35,7 @@ from caserver.server.operations import (
     pods,
     post_quantum,
     receipts,
+    revocation,
 )
 from caserver.server.operations.request import Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
@@ -318,6 +319,15 @@ EXAMPLES: dict[str, Callable[[CAState], Example]] = {
         ca.MakeCSR(), state=lambda state: replace(state, pending_key=CAState().pending_key)
     ),
     "Revoke token": _plain(ca.Revoke(Stolen("token", TOKEN))),
+    "Revoke finish": _plain(ca.Revoke(Stolen("token", TOKEN), orders=revocation.Orders(skip_away=True))),
+    "Revoke hold": lambda _: Example(
+        ca.Revoke(None, orders=revocation.Orders(hold=True)), setup=(ca.Revoke(Stolen("all")),)
+    ),
+    "ReadRevocation": lambda _: Example(ca.ReadRevocation(), setup=(ca.Revoke(Stolen("all")),)),
+    "DismissHolders": lambda _: Example(
+        revocation.DismissHolders("caller on lost"),
+        setup=(ca.SignLeaves((csr_for("web"),), ca.Terms(holder="caller on lost")),),
+    ),
     "InstallChain": lambda state: Example(ca.InstallChain(_chain(state))),
     "DistrustRoot former": lambda state: Example(ca.DistrustRoot(root_id=state.former_root.id)),
     "WithdrawRoot": lambda state: Example(ca.WithdrawRoot(state.former_root.id)),

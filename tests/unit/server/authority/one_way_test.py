@@ -31,7 +31,6 @@ MAY_COMMIT = {
         "Rotation._replace",
         "Rotation._resume",
     },
-    "authority/rotation/revocation.py": {"Revocations.run"},
     # Upkeep.
     "authority/access/future_tokens.py": {"FutureTokens.step"},
     "authority/access/hosts.py": {"Hosts._delete_surplus"},
@@ -109,6 +108,12 @@ def test_only_a_write_creates_an_attempt():
         return isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "Attempt"
 
     assert places(creates, room="authority/") == MAY_CREATE_ATTEMPTS
+
+
+def test_only_a_stored_revocation_writes_without_a_permission():
+    found = places(lambda node, _: isinstance(node, ast.Name) and node.id == "OwnWrite")
+
+    assert found == {"authority/rotation/revocation.py": {"Revocations.look"}}
 
 
 def test_no_handler_looks_up_a_request_id():

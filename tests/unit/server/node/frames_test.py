@@ -11,6 +11,7 @@ from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidReque
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.pki.post_quantum.trial import Trial, TrialLeaf
 from caserver.server.acl.permissions import Caller
+from caserver.server.holders.findings import FullFinding, Group
 from caserver.server.holders.pods import Pod, PodReceipt, Signer
 from caserver.server.holders.receipt import Receipt
 from caserver.server.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
@@ -18,6 +19,7 @@ from caserver.server.operations import acl, ca, cluster, federation, grants, hea
 from caserver.server.operations.ca import SignLeaves
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
+from caserver.server.operations.revocation import DismissHolders, HoldersDismissed, Orders
 from caserver.server.operations.table import OPERATIONS
 from caserver.server.state.settings.comparison import SettingChange
 from caserver.server.state.stored.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
@@ -79,6 +81,9 @@ REQUESTS: list[Request[Any]] = [
     ca.ShortenChains("aa", dry_run=True),
     ca.WithdrawRoot("aa", dry_run=True),
     ca.Revoke(Stolen("host", "web-1"), ca.RevocationStep.SHORTEN, force=True),
+    ca.Revoke(None, orders=Orders(settle=1.5, skip_away=True)),
+    ca.ReadRevocation(),
+    DismissHolders("web-1"),
     ca.ChangeDenial("web", denied=True),
     ca.ReadCleanups(),
     ca.ReadForecast(consistent=True),
@@ -150,6 +155,7 @@ REQUESTS: list[Request[Any]] = [
 ANSWERS: list[Answer] = [
     ca.RevocationReport(("host h1",), ("aa",), (), ("open",), None, behind=(("web", "host h2"),)),
     ca.LeavesSigned((LEAF, Failure("InvalidCSR", "no"), LEAF)),
+    HoldersDismissed(Group.of([FullFinding("web", "host h2", "Away", presence="away")]), 7),
     ca.LeavesSigned(()),
     PLAN,
     ca.DenialChanged(7, 2, 1_800_000_000),

@@ -68,6 +68,8 @@ LINES: dict[tuple[str, str], Line] = {
     ("PUT", "/v1/connect/ca/undo"): Line("operator:write"),
     ("PUT", "/v1/connect/ca/distrust"): Line("operator:write", "/v1/connect/ca/distrust?root=aa"),
     ("PUT", "/v1/connect/ca/withdraw"): Line("operator:write", "/v1/connect/ca/withdraw?root=aa"),
+    ("GET", "/v1/connect/ca/revocation"): Line("operator:read"),
+    ("PUT", "/v1/connect/ca/dismiss"): Line("operator:write"),
     ("PUT", "/v1/connect/ca/revoke"): Line("operator:write"),
     ("PUT", "/v1/connect/ca/deny"): Line("operator:write", "/v1/connect/ca/deny?service=old"),
     ("PUT", "/v1/connect/ca/allow"): Line("operator:write", "/v1/connect/ca/allow?service=old"),

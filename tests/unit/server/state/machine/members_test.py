@@ -127,7 +127,7 @@ def test_a_backup_of_the_same_ca_replaces_few_members_without_a_rule():
         "chosen_domain",  # it never changes within one CA
         "sealed_hmac_key",  # the same
         "ledger",  # these two belong to the restored roots
-        "revocation",
+        "stranded",
     }
 
 
@@ -159,5 +159,13 @@ def test_the_audit_trail_shows_every_decision():
         *("cluster_id", "first_cluster_id", "chosen_domain", "sealed_hmac_key"),  # set once, or by a restore
         "inheritance",  # only a restore decides it
         *("requests", "restoring", "trial"),  # work in progress
-        *("ledger", "cleanups", "revocation", "removals", "edits"),  # the lines of their commands name each entry
+        "stranded",  # it follows from a withdrawal
+        *(
+            "ledger",
+            "cleanups",
+            "revocation",
+            "dismissed",
+            "removals",
+            "edits",
+        ),  # the lines of their commands name each entry
     }

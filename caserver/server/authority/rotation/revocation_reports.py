@@ -1,0 +1,206 @@
+"""Looks at the holders during a revocation: which step is next, and what operators see.
+
+The timers here are in the memory of the leader. So a new leader starts them again, and never shortens a wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
+
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.server.acl.gate import Gate
+from caserver.server.authority.machines.revoking import departure_warnings
+from caserver.server.authority.rotation import revocation_plan as plans
+from caserver.server.authority.rotation.former_roots import pods_ending_with
+from caserver.server.authority.rotation.revocation_progress import Move, Verdict, judge, next_move
+from caserver.server.holders.census import Census, TakeCensus
+from caserver.server.holders.evidence import Timing
+from caserver.server.holders.findings import NAMED_MAX, Group
+from caserver.server.holders.pods import OLD_ROOTS, PodLeaves
+from caserver.server.holders.reissue import urgent_window
+from caserver.server.holders.reported import records_presence, takes_reports
+from caserver.server.operations.ca import Confirmations, RevocationReport
+from caserver.server.operations.revocation import Details, Wait
+from caserver.server.state.log import Log
+from caserver.server.state.machine.federation_apply import partners_of
+from caserver.server.state.machine.revocation import course_of, deliveries
+from caserver.server.state.stored.model import CAState, Revocation, RootID
+
+
+class Look(Struct, frozen=True):
+    """The result of one census."""
+
+    report: RevocationReport
+    move: Move
+    holders: int  # that were counted
+    occasion: object  # ``occasion_of`` its state
+    at: float  # monotonic
+
+
+def occasion_of(state: CAState) -> object:
+    """Select the parts of the state whose change outdates a look."""
+    return state.roots_index, state.revocation, state.dismissed
+
+
+class Observer:
+    """Judges the holders of the latest revocation."""
+
+    def __init__(
+        self,
+        log: Log,
+        *,
+        census: TakeCensus,
+        reissued: Callable[[CAState], int],
+        pod_leaves: PodLeaves,
+        gate: Gate,
+        clock: Clock,
+    ) -> None:
+        """``reissued`` is the number of leaves that a rotation replaces."""
+        self._log = log
+        self._census = census
+        self._reissued = reissued
+        self._pod_leaves = pod_leaves
+        self._gate = gate
+        self._clock = clock
+        self.ended: Revocation | None = None  # below level 4, only the leader remembers an end
+        self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
+        self._calm_since: dict[bool, float] = {}  # with and without force: since when no holder is awaited in it
+        self._leaves: tuple[object, int] = None, 0  # see ``_window``
+
+    async def look(self, state: CAState, *, force: bool = False, delivered: Sequence[str] = ()) -> Look:
+        """Return how far the holders are. After the withdrawal, the report has the withdrawn roots until the end.
+
+        ``state`` may be that of a plan. ``delivered`` are partners with the present bundle, beside the stored ones.
+        """
+        now = epoch_seconds(self._clock)
+        gone = plans.roots_to_go(state, now)
+        going = tuple(root.id for root in gone) or (state.revocation.root_ids if state.revocation else ())
+        has_ended = not gone and self._is_closed(state)
+        report = self._bare_report(state, () if has_ended else going)
+        if not going:
+            return Look(report, Move.WAIT, 0, occasion_of(state), self._clock.monotonic())
+
+        timing = Timing.of(state, now, self._window(state), waited=self.waited())
+        census = await self._census(state, always=True)
+        has_reports = takes_reports(state, self._log.leadership)
+        delivered = [*delivered, *deliveries(state, course_of(state))]
+        if has_ended or not has_reports:  # a server of an earlier release cannot pass on that a file was delivered
+            delivered = [partner.trust_domain for partner in partners_of(state)]
+        verdict = judge(state, census, going, timing, delivered=delivered)
+        move, waits = next_move(verdict, course_of(state), self._calm_for(state, verdict, force=force), force=force)
+        # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
+        is_ahead = bool(plans.root_changes(state, gone))
+        if is_ahead or has_ended:
+            move = Move.WAIT
+            waits = []
+
+        report = _with_holders(report, verdict, waits, now, has_reports=has_reports)
+        report = replace(
+            self._with_warnings(report, state, verdict, census, going),
+            may_withdraw=has_ended or move is not Move.WAIT,
+            details=report.details and _details(report.details, verdict, census, waits, is_ahead=is_ahead),
+        )
+        return Look(report, move, len(census.holdings), occasion_of(state), self._clock.monotonic())
+
+    def waited(self) -> float:
+        """Return the seconds that holders have had for the present step under this leader."""
+        state = self._log.state
+        now = self._clock.monotonic()
+        roots = [(root.id, root.active, root.intermediates) for root in state.roots]
+        if (step := (self._log.leadership.term, state.restored_index, roots)) != self._step_seen[0]:
+            self._step_seen = step, now
+            self._calm_since.clear()
+        return now - self._step_seen[1]
+
+    def _calm_for(self, state: CAState, verdict: Verdict, *, force: bool) -> float:
+        """Return the seconds since a holder was last awaited. Neither a plan nor an outdated look starts that time."""
+        if occasion_of(state) != occasion_of(self._log.state):
+            return 0.0
+        now = self._clock.monotonic()
+        ways = [is_forced for is_forced in (False, True) if not verdict.is_held_up(force=is_forced)]
+        self._calm_since = {is_forced: self._calm_since.get(is_forced, now) for is_forced in ways}
+        return now - self._calm_since.get(force, now)
+
+    def _is_closed(self, state: CAState) -> bool:
+        """Whether the state, or below level 4 this leader, has recorded the end of the revocation."""
+        revocation = state.revocation
+        return bool(revocation and (revocation.is_open is False or revocation == self.ended))
+
+    def _window(self, state: CAState) -> float:
+        """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a step."""
+        if self._leaves[0] != (occasion := occasion_of(state)):
+            self._leaves = occasion, self._reissued(state)
+        return urgent_window(state, self._leaves[1])
+
+    def _bare_report(self, state: CAState, root_ids: tuple[RootID, ...]) -> RevocationReport:
+        """Return a report without evidence about holders."""
+        revocation = state.revocation or Revocation((), (), (), 0)
+        course = revocation.course
+        details = Details(finishes=True, is_held=course.is_held, settle=course.settle) if course else Details()
+        return RevocationReport(
+            stolen=tuple(map(str, revocation.stolen)),
+            root_ids=root_ids,
+            steps=(),
+            warnings=tuple(plans.limits(state, self._gate.mode)),
+            valid_until=revocation.valid_until or None,
+            details=details if records_presence(state, self._log.leadership) else UNSET,
+        )
+
+    def _with_warnings(
+        self, report: RevocationReport, state: CAState, verdict: Verdict, census: Census, going: Sequence[RootID]
+    ) -> RevocationReport:
+        pod_leaves = self._pod_leaves(state)
+        pods = pods_ending_with(state, pod_leaves, going, epoch_seconds(self._clock))
+        warnings = [*report.warnings, *plans.blind_spots(verdict, census, going), *departure_warnings(state)]
+        if not course_of(state):  # its caller may not read the details
+            warnings += plans.unverified_holders(verdict)
+        if pod_leaves:
+            warnings.append(OLD_ROOTS)
+        pod_seconds = pods.seconds if any(map(state.root, going)) else 0
+        return replace(report, warnings=tuple(warnings), pod_seconds=pod_seconds, pod_advice=pods.lines())
+
+
+def _with_holders(
+    report: RevocationReport, verdict: Verdict, waits: Sequence[Wait], now: int, *, has_reports: bool
+) -> RevocationReport:
+    evidence = verdict.evidence
+    behind = evidence.behind
+    confirmations = Confirmations(
+        step=verdict.step,
+        confirmed=evidence.confirmed,
+        unchecked=evidence.unchecked,
+        written=evidence.written,
+        unable=evidence.unable,
+        moving=evidence.moving,
+        due_seconds=evidence.due_seconds(now),
+        undelivered=tuple(evidence.undelivered),
+        findings=tuple(finding.released for finding in behind[:NAMED_MAX]),
+    )
+    return replace(
+        report,
+        reissue_left=max((wait.seconds for wait in waits), default=0),
+        holders_behind=len(behind),
+        behind=tuple((finding.service, finding.holder) for finding in behind[:NAMED_MAX]),
+        unknown=verdict.unknown,
+        confirmations=confirmations if has_reports else UNSET,
+    )
+
+
+def _details(course: Details, verdict: Verdict, census: Census, waits: Sequence[Wait], *, is_ahead: bool) -> Details:
+    evidence = verdict.evidence
+    return replace(
+        course,
+        waits=tuple(sorted(waits, key=lambda wait: -wait.seconds)),
+        behind=tuple(evidence.behind[:NAMED_MAX]),
+        blockers=Group.of(evidence.blockers),
+        unknown=census.next_doubt() if is_ahead else verdict.unknown,
+        unsure=evidence.unsure,
+        skipped=Group.of([found for found in (evidence.away if is_ahead else evidence.behind) if found.is_skipped]),
+        unverified=Group.of(evidence.unverified),
+        cut_off=Group.of(evidence.cut_off),
+        verified=evidence.verified,
+        gone=len(census.gone),
+    )

@@ -1,0 +1,168 @@
+"""Which processes are in contact with which server. ``presence`` draws the conclusions.
+
+A running agent always waits in a blocking query, so it needs no further message. Only the beginning and the end of a contact
+make a record: the next query of an idle host causes no work at the other servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Callable, Iterator
+from itertools import takewhile
+
+from msgspec.structs import replace
+
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.receipt_eviction import above_share
+from caserver.server.state.stored.value import Value
+
+LINGER = 15.0  # seconds after a query in which its agent sends the next one; a busy agent takes up to 11
+SIZE_MAX = 200_000  # records and the services in them; then a quarter is evicted
+_SWEEP_MIN = 1000
+
+_Client = tuple[str, str]  # holder and reporter
+_Key = tuple[str, str, str]  # the same with the server
+
+
+class Attendance(Value, frozen=True, array_like=True, gc=False):
+    """The latest contact of one process with one server. Times with a fraction are like ``Receipt.at``."""
+
+    holder: str  # as in receipts
+    reporter: str  # empty: all clients of the holder that do not name themselves
+    server: str
+    process: str = ""  # of the server
+    began_at: float = 0.0
+    left_at: int = 0  # epoch seconds; 0 while the contact lasts
+    at: float = 0.0
+    services: tuple[str, ...] = ()  # ``Report.configured``
+    listed_at: float = 0.0  # 0: the process has sent no such list to this server
+    run: str = ""  # that has sent it
+
+    @property
+    def key(self) -> _Key:
+        """The members that a later record for the same contact repeats."""
+        return self.holder, self.reporter, self.server
+
+
+class AttendanceTable:
+    """The records of all servers, numbered together with the receipts."""
+
+    def __init__(self, most: int = SIZE_MAX) -> None:
+        self._most = most
+        self._known: dict[_Key, tuple[int, Attendance]] = {}  # by number
+        self._size = 0  # at least that of the records
+        self._sweep_above = min(_SWEEP_MIN, most)
+
+    def __iter__(self) -> Iterator[Attendance]:
+        return (record for _, record in self._known.values())
+
+    def get(self, key: _Key) -> Attendance | None:
+        """Return the record of a contact."""
+        known = self._known.get(key)
+        return known[1] if known else None
+
+    def add(self, record: Attendance, number: int, *, expired_at: float) -> None:
+        """Enter a record. A process that has left by ``expired_at`` has no valid leaf any more."""
+        self._known.pop(record.key, None)
+        self._known[record.key] = number, record
+        self._size += _size(record)
+        if self._size > self._sweep_above:
+            self._sweep(expired_at)
+
+    def after(self, number: int, most: int) -> list[tuple[int, Attendance]]:
+        """Return the next records above a number."""
+        later = [*takewhile(lambda numbered: numbered[0] > number, reversed(self._known.values()))]
+        return later[::-1][:most]
+
+    def _sweep(self, expired_at: float) -> None:
+        """Drop expired records. In a full table, a caller that makes up names displaces only its own."""
+        gone = {record.key for record in self if 0 < record.left_at <= expired_at}
+        groups = defaultdict[Holder, list[_Key]](list)
+        for record in sorted(self, key=lambda record: (bool(record.left_at), -record.at)):
+            if record.key not in gone:
+                groups[read_holder(record.holder).owner] += [record.key] * _size(record)
+        for key in gone.union(above_share(groups.values(), self._most * 3 // 4)):
+            del self._known[key]
+        self._size = sum(map(_size, self))
+        self._sweep_above = min(self._most, 2 * self._size + _SWEEP_MIN)
+
+
+def _size(record: Attendance) -> int:
+    return 1 + len(record.services)
+
+
+class OwnContacts:
+    """Writes the records of the clients of this server."""
+
+    def __init__(
+        self,
+        table: AttendanceTable,
+        *,
+        server: str,
+        process: str,
+        write: Callable[[Attendance], None],
+        next_time: Callable[[], float],
+        clock: Clock,
+    ) -> None:
+        self._table = table
+        self._server = server
+        self._process = process
+        self._write = write
+        self._next_time = next_time
+        self._clock = clock
+        self._queries = Counter[_Client]()
+        self._ended = OrderedDict[_Client, float]()  # monotonic end of the last query, the earliest first
+        self._has_ended = asyncio.Event()
+
+    def begin(self, holder: str, reporter: str) -> None:
+        """Note the beginning of a blocking query."""
+        self.close_lapsed()
+        self._queries[holder, reporter] += 1
+        self._ended.pop((holder, reporter), None)
+        known = self._record(holder, reporter)
+        if known.left_at or known.process != self._process:
+            at = self._next_time()
+            self._write(replace(known, process=self._process, began_at=at, left_at=0, at=at))
+
+    def end(self, holder: str, reporter: str) -> None:
+        """Note the end of that query."""
+        self._queries[holder, reporter] -= 1
+        if self._queries[holder, reporter] <= 0:
+            del self._queries[holder, reporter]
+            self._ended[holder, reporter] = self._clock.monotonic()
+            self._has_ended.set()
+
+    def note_services(self, holder: str, reporter: str, run: str, services: tuple[str, ...]) -> None:
+        """Note all services that a process is configured for."""
+        self.begin(holder, reporter)
+        at = self._next_time()
+        self._write(replace(self._record(holder, reporter), services=services, listed_at=at, run=run, at=at))
+        self.end(holder, reporter)
+
+    def correct(self, record: Attendance) -> None:
+        """Write a lasting contact again that a record of a former process has replaced, because its clock was ahead."""
+        if record.server == self._server and self._queries[record.holder, record.reporter]:
+            self.begin(record.holder, record.reporter)
+            self.end(record.holder, record.reporter)
+
+    def close_lapsed(self) -> None:
+        """End each contact that has had no query for ``LINGER``."""
+        now = self._clock.monotonic()
+        while self._ended and next(iter(self._ended.values())) + LINGER <= now:
+            client, ended_at = self._ended.popitem(last=False)
+            left_at = epoch_seconds(self._clock) - int(now - ended_at)
+            self._write(replace(self._record(*client), left_at=left_at, at=self._next_time()))
+
+    async def run(self) -> None:
+        """Call ``close_lapsed`` in time, until cancelled."""
+        while await self._has_ended.wait():
+            while self._ended:
+                await self._clock.sleep(max(1.0, next(iter(self._ended.values())) + LINGER - self._clock.monotonic()))
+                self.close_lapsed()
+            self._has_ended.clear()
+
+    def _record(self, holder: str, reporter: str) -> Attendance:
+        key = holder, reporter, self._server
+        return self._table.get(key) or Attendance(*key)

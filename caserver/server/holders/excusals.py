@@ -1,0 +1,63 @@
+"""Chooses the processes that a skip or a dismissal names, and the leaves that outlast a withdrawal. Pure functions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from caserver.pki.effect_report import tag_of_id
+from caserver.server.holders.census import Census
+from caserver.server.holders.holding import Holding, Process
+from caserver.server.holders.identity import UNKNOWN, ledger_name
+from caserver.server.holders.pods import PodReceipt
+from caserver.server.state.stored.holders import EXCUSED_MAX, Excusal, StrandedLeaf
+from caserver.server.state.stored.model import CAState
+
+
+def out_of_contact(holdings: Iterable[Holding]) -> Iterator[tuple[Holding, Process]]:
+    """Yield the processes that are not known to be connected. Pods are never among them."""
+    return ((holding, process) for holding in holdings for process in holding.processes if process.id)
+
+
+def excusal_of(processes: Collection[Process], now: float) -> Excusal:
+    """Name these processes as of now. If they are too many for one command, those that are surely away come first."""
+    ids = dict.fromkeys(process.id for process in sorted(processes, key=lambda process: not process.is_away))
+    return Excusal(tuple(ids)[:EXCUSED_MAX], max([now, *(process.sighting.called_at for process in processes)]))
+
+
+def to_skip(state: CAState, census: Census, now: float) -> Excusal:
+    """Return the processes for ``-skip-away``.
+
+    It includes those whose presence is unknown. Their skip counts only once they are known to be away, and only if they have
+    not called in between. So they were away all the time.
+    """
+    found = (process for _, process in out_of_contact(census.holdings))
+    return excusal_of([process for process in found if not (process.last_failure or is_skipped(state, process))], now)
+
+
+def is_skipped(state: CAState, process: Process) -> bool:
+    """Return whether the latest revocation goes on without a process."""
+    course = state.revocation and state.revocation.course
+    if not (course and process.is_away) or process.last_failure:
+        return False
+    skipped_at = course.skipped.get(process.id)
+    return skipped_at is not None and process.sighting.called_at <= skipped_at
+
+
+def stranded_by(census: Census, root_ids: Collection[str]) -> Iterator[StrandedLeaf]:
+    """Yield a leaf for each process that the ledger may no longer know after the withdrawal of these roots.
+
+    Without them, a restart of all servers would hide a holder that still accepts the thief.
+    """
+    going = {tag_of_id(root_id): root_id for root_id in root_ids}
+    for holding in census.holdings:
+        leaf = holding.leaf
+        for process in () if isinstance(leaf, PodReceipt) else holding.processes:
+            report = process.report
+            tags = [*(report.path[:1] or report.roots if report else ()), tag_of_id(leaf.root_id)]
+            if root_id := next((going[tag] for tag in tags if tag in going), None):
+                name = ledger_name(report.holder, report.reporter) if report else leaf.holder
+                seen_at = int(process.sighting.called_at)
+                yield StrandedLeaf(holding.service, name, root_id, leaf.index, seen_at, (report or leaf).not_after)
+    for service, leaves in census.unknown.items():
+        for batch in (batch for root_id, batch in leaves.items() if root_id in root_ids):
+            yield StrandedLeaf(service, UNKNOWN.text, batch.root_id, batch.index, batch.issued_at, batch.not_after)

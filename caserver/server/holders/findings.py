@@ -1,0 +1,80 @@
+"""The findings about single holders, and their order in lists."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import astuple
+
+from caserver.server.holders.identity import Holder
+from caserver.server.holders.reasons import FAILURES, USUAL
+from caserver.server.state.stored.value import Value
+
+NAMED_MAX = 100  # holders in a list
+
+
+class Finding(Value, frozen=True, array_like=True):
+    """A holder that is behind, or that reports a failure, as release 0.4.0 sends it."""
+
+    service: str
+    holder: str
+    reason: str  # a key of ``reasons.WORDS``
+    is_behind: bool = True
+    last_contact: int = 0  # epoch seconds; 0: unknown
+    due_at: int = 0  # when it will move by itself, if that is planned
+    host_id: str = ""
+
+
+class FullFinding(Finding, frozen=True, array_like=True):
+    """The same with the presence of the process that it is about."""
+
+    presence: str = ""  # a ``Presence``; empty for pods and partners
+    last_failure: str = ""
+    is_skippable: bool = False
+    is_skipped: bool = False
+    is_vanished: bool = False  # an ephemeral machine that is away
+    is_cut_off: bool = False  # withdrawals have taken all its roots
+
+    @property
+    def released(self) -> Finding:
+        """The part that release 0.4.0 can read."""
+        return Finding(*astuple(self)[: len(Finding.__struct_fields__)])
+
+
+class Group(Value, frozen=True):
+    """Some holders. Vanished machines are only counted, because there may be thousands."""
+
+    total: int = 0
+    vanished: int = 0
+    skippable: int = 0
+    named: tuple[FullFinding, ...] = ()
+
+    @classmethod
+    def of(cls, findings: Sequence[FullFinding]) -> Group:
+        """Count these findings, and keep the first ones."""
+        others = [finding for finding in findings if not finding.is_vanished]
+        skippable = sum(finding.is_skippable for finding in findings)
+        return cls(len(findings), len(findings) - len(others), skippable, tuple(others[:NAMED_MAX]))
+
+
+def in_order(found: Iterable[tuple[Holder, FullFinding]]) -> list[FullFinding]:
+    """Return failing holders first, and vanished machines last.
+
+    Within each kind, the owners take turns, so that a caller with many names displaces no other.
+    """
+    turns = Counter[tuple[int, Holder]]()
+    ranked = list[tuple[tuple[int, int, str, str], FullFinding]]()
+    for holder, finding in found:
+        kind = _kind(finding)
+        turns[key := (kind, holder.owner)] += 1
+        ranked.append(((kind, turns[key], finding.service, finding.holder), finding))
+    return [finding for _, finding in sorted(ranked, key=lambda pair: pair[0])]
+
+
+def _kind(finding: FullFinding) -> int:
+    if finding.reason in FAILURES or finding.last_failure:
+        return 0
+    if finding.is_vanished:
+        return 3
+    return 2 if finding.reason in USUAL or finding.is_skipped else 1

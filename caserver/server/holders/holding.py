@@ -1,0 +1,66 @@
+"""One holder of one service with its processes, as a census finds them."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from msgspec import Struct
+
+from caserver.server.holders.identity import Holder, ledger_name
+from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.reasons import FAILURES, Reason
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.reported import Reported
+
+_ID_LENGTH = 16  # hex digits
+
+
+def process_id(holder: Holder, reporter: str) -> str:
+    """Return the name of a process in skips and dismissals. It is stored, so never change it."""
+    return sha256(ledger_name(holder.text, reporter).encode()).hexdigest()[:_ID_LENGTH]
+
+
+class Process(Struct, frozen=True, gc=False):
+    """An agent or a program of a holder. All clients of a holder that cannot report count as one."""
+
+    report: Reported | None
+    sighting: Sighting
+    id: str = ""  # its ``process_id``; empty while it is connected, so that nothing can skip it
+    retired: Reason | None = None  # why it no longer serves the service: REMOVED or REPLACED
+    may_run: bool = False  # it is retired, but may yet show the contrary
+    is_listed: bool = False  # it has sent its list of services, as agents do from release 0.5.0 on
+
+    @property
+    def is_away(self) -> bool:
+        """Whether it is known to be out of contact."""
+        return self.sighting.presence is Presence.AWAY
+
+    @property
+    def last_failure(self) -> str:
+        """The failure in its last report, however old that is."""
+        return self.report.obstacle if self.report and self.report.obstacle in FAILURES else ""
+
+
+class Holding(Struct, frozen=True, gc=False):
+    """One holder of one service."""
+
+    service: str
+    holder: Holder  # a host has no address unless its key is shared
+    name: str  # for operators
+    leaf: Receipt  # the last one that it got
+    reports: tuple[Reported, ...] = ()  # the latest first
+    has_receipt: bool = True  # otherwise only the ledger knows of the leaf, and a report or receipt is due
+    last_contact: int = 0  # epoch seconds
+    host_id: str = ""
+    processes: tuple[Process, ...] = ()  # without those that are gone, or whose programs have ended
+    is_ephemeral: bool = False  # its machine belongs to an autoscaling group
+
+    @property
+    def serving(self) -> list[Process]:
+        """The processes that a change waits for."""
+        return [process for process in self.processes if not process.retired]
+
+    @property
+    def running(self) -> list[Reported]:
+        """The reports of those processes."""
+        return [process.report for process in self.processes if process.report and not process.retired]

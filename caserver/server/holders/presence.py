@@ -1,0 +1,108 @@
+"""Decides from the records of ``attendance`` whether a process is connected. Pure functions.
+
+A process is away only if all servers could have seen it. Otherwise an election would let ``-skip-away`` cut off a
+whole fleet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from enum import StrEnum
+from math import inf
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.identity import Holder
+from caserver.server.holders.reported import GRACE
+
+
+class Presence(StrEnum):
+    """Whether the agent of a holder is in contact with the servers."""
+
+    CONNECTED = "connected"
+    UNKNOWN = "unknown"  # it may not have reconnected yet, or the servers cannot tell it from another client
+    AWAY = "away"  # its programs may still run
+    GONE = "gone"  # its machine has said that it shuts down, or an operator has dismissed it
+
+
+_RANKS = {presence: rank for rank, presence in enumerate(Presence)}
+
+
+class Sighting(Struct, frozen=True, gc=False):
+    """The contacts of one process, or of several together."""
+
+    presence: Presence = Presence.AWAY
+    last_at: int = 0  # epoch seconds; of the last contact, unless it is connected
+    called_at: float = 0.0  # like ``Receipt.at``; when it has last begun a contact
+
+    def joined(self, other: Sighting | None) -> Sighting:
+        """Return both as one: it is as present as the more present of them."""
+        if other is None:
+            return self
+        presence = min(self.presence, other.presence, key=_RANKS.__getitem__)
+        return Sighting(presence, max(self.last_at, other.last_at), max(self.called_at, other.called_at))
+
+
+class Coverage(Struct, frozen=True):
+    """How far this server can tell that a process is not connected. By default it cannot."""
+
+    heard: Collection[str] = ()  # the processes of servers whose records are all here
+    lost_for: Mapping[str, float] = {}  # seconds since other such processes were last linked
+    is_whole: bool = False  # there is a leader, and each linked server records contacts and has answered
+    calm_for: float = inf  # seconds since the latest start, election or restore
+
+    @property
+    def known_in(self) -> float:
+        """Seconds until all agents could reconnect."""
+        return max(0.0, GRACE - min([self.calm_for, *self.lost_for.values()]))
+
+    def of_record(self, record: Attendance, now: int) -> Sighting:
+        """Return what one record shows. A contact with a lost server ends without a record."""
+        if record.left_at or record.process in self.heard:
+            presence = Presence.AWAY if record.left_at else Presence.CONNECTED
+            return Sighting(presence, record.left_at, record.began_at)
+        if (lost_for := self.lost_for.get(record.process)) is None:
+            return Sighting(Presence.AWAY, int(record.at), record.began_at)
+        return Sighting(Presence.AWAY if lost_for >= GRACE else Presence.UNKNOWN, now - int(lost_for), record.began_at)
+
+    def checked(self, sighting: Sighting, now: int) -> Sighting:
+        """Return a sighting that says "away" only if the process has had the chance to call."""
+        has_had_time = self.calm_for >= GRACE or now - self.calm_for < sighting.last_at <= now
+        if sighting.presence is not Presence.AWAY or (self.is_whole and has_had_time):
+            return sighting
+        return replace(sighting, presence=Presence.UNKNOWN)
+
+
+class Sightings(Struct):
+    """The records of all servers, joined for each process."""
+
+    named: dict[tuple[Holder, str], Sighting] = field(default_factory=dict)  # by ``at_any_address`` and reporter
+    lists: dict[tuple[Holder, str], Attendance] = field(default_factory=dict)  # the latest list of services of each
+    unnamed: dict[Holder, Sighting] = field(default_factory=dict)  # older agents and other clients; also by owner
+    hosts: dict[str, Sighting] = field(default_factory=dict)  # by ID
+
+    def add(self, record: Attendance, holder: Holder, sighting: Sighting) -> None:
+        """Enter a record of this holder."""
+        if holder.host_id:
+            self.hosts[holder.host_id] = sighting.joined(self.hosts.get(holder.host_id))
+        if not record.reporter:
+            for caller in (holder, holder.owner):
+                self.unnamed[caller] = sighting.joined(self.unnamed.get(caller))
+            return
+        key = holder.at_any_address, record.reporter
+        self.named[key] = sighting.joined(self.named.get(key))
+        if record.listed_at and record.listed_at >= self.lists.get(key, record).listed_at:
+            self.lists[key] = record
+
+    def of_unnamed(self, holder: Holder, *, is_latest: bool) -> Sighting | None:
+        """Return the contacts of a client that names only its token in its queries.
+
+        They are its own if it is the latest process of a host, or the latest one at their address. Otherwise they only may be.
+        """
+        own = self.unnamed.get(holder.owner if holder.host_id and is_latest else holder)
+        if own is not None and is_latest:
+            return own
+        shared = own or (self.unnamed.get(holder.owner) if holder.name else None)
+        return Sighting(Presence.UNKNOWN) if shared and shared.presence is not Presence.AWAY else None

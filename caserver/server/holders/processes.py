@@ -1,0 +1,130 @@
+"""Finds the processes of a holder: whether each one is connected, away or gone, and still serves the service. Pure.
+
+Silence never ends a process, because programs outlast their agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from caserver.pki.effect_report import Obstacle
+from caserver.server.holders.attendance import LINGER, Attendance
+from caserver.server.holders.deleted import lacks_service
+from caserver.server.holders.holding import Process, process_id
+from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.presence import Coverage, Presence, Sighting, Sightings
+from caserver.server.holders.reasons import Reason
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.reported import LostReport, Note, Reported, note_of
+from caserver.server.state.stored.model import CAState
+
+
+class Processes:
+    """Joins reports, contacts and the decisions of operators for one census."""
+
+    def __init__(self, state: CAState, coverage: Coverage, renamed: Mapping[str, str], now: int) -> None:
+        """``renamed`` has the present ID of each host whose machine has joined again."""
+        self._state = state
+        self._coverage = coverage
+        self._renamed = renamed
+        self._now = now
+        self.sightings = Sightings()
+        self.is_fleeting = False  # only a recent report shows that some process is connected
+
+    def add(self, record: Attendance) -> None:
+        """Take the record of a contact."""
+        self.sightings.add(record, self._caller(record.holder), self._coverage.of_record(record, self._now))
+
+    def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
+        """Return the process of a holder that does not report."""
+        if isinstance(leaf, PodReceipt):  # its signer says when it ends
+            return Process(None, Sighting(Presence.UNKNOWN))
+        contacts = self.sightings.of_unnamed(self._caller(leaf.holder), is_latest=True)
+        sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
+        return self._process(holder, None, self._coverage.checked(sighting, self._now))
+
+    def of_reports(self, holder: Holder, reports: Sequence[Reported]) -> list[Process]:
+        """Return the processes that have sent these reports on one service. ``reports`` has the latest first."""
+        lasting = [report for report in reports if not (report.is_last and report.is_transient)]
+        found = list[Process]()
+        for report in lasting:
+            process = self._of_report(holder, report, is_latest=report is lasting[0])
+            if process.id and not process.retired and self._is_replaced(report, lasting):
+                process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
+            if note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
+                found.append(process)
+        return found
+
+    def _of_report(self, holder: Holder, report: Reported, *, is_latest: bool) -> Process:
+        caller = self._caller(report.holder)
+        key = caller.at_any_address, report.reporter
+        listing = self.sightings.lists.get(key)
+        contacts = self.sightings.named.get(key)
+        if listing and listing.listed_at < report.at and listing.run != report.run:  # an older agent has taken over
+            listing = None
+            contacts = None
+        if contacts is None and not report.is_last:
+            contacts = self.sightings.of_unnamed(caller, is_latest=is_latest)
+        process = self._process(holder, report, self._sighting(report, contacts), is_listed=listing is not None)
+        if listing and report.service not in listing.services:
+            return replace(process, retired=Reason.REMOVED)
+        if lacks_service(self._state, report.service, holder):
+            return self._without_grant(process, report)
+        return process
+
+    def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
+        last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))
+        if report.is_last and not (contacts and contacts.called_at > report.at):
+            return replace(last, presence=Presence.GONE) if note_of(report) == Note.SHUTS_DOWN else last
+        sighting = last.joined(contacts)
+        is_recent = abs(self._now - report.seen_at) < LINGER and not isinstance(report, LostReport)
+        if is_recent and sighting.presence is not Presence.CONNECTED:
+            self.is_fleeting = True
+            return replace(sighting, presence=Presence.CONNECTED)
+        return self._coverage.checked(sighting, self._now)
+
+    def _process(
+        self, holder: Holder, report: Reported | None, sighting: Sighting, *, is_listed: bool = False
+    ) -> Process:
+        """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
+        if sighting.presence is Presence.CONNECTED:
+            return Process(report, sighting, is_listed=is_listed)
+        name = process_id(holder, report.reporter if report else "")
+        dismissal = self._state.dismissed and self._state.dismissed.get(name)
+        if dismissal and sighting.called_at <= dismissal.at:
+            sighting = replace(sighting, presence=Presence.GONE)
+        return Process(report, sighting, name, is_listed=is_listed)
+
+    def _without_grant(self, process: Process, report: Reported) -> Process:
+        """Let a running service fail whose host has lost the grant: a change would break it.
+
+        An older agent sends no list, so only an obstacle shows that it still has the service.
+        """
+        obstacle = report.obstacle_at(self._now)
+        if not (process.is_listed or obstacle):
+            return replace(process, retired=Reason.REMOVED, may_run=not process.is_away)
+        if process.id and obstacle != Obstacle.NO_LEAF:
+            return process
+        return replace(process, report=replace(report, obstacle=Reason.NO_GRANT, seen_at=self._now))
+
+    def _is_replaced(self, report: Reported, reports: Sequence[Reported]) -> bool:
+        """Return whether another process of the holder has taken over from one that is not connected.
+
+        An agent needs a successor at its own place, because only that one renews the files of its programs.
+        """
+        if report.obstacle_at(self._now) and not report.is_last:
+            return False
+        if report.is_transient:
+            return report is not reports[0]
+        ended_at = max(report.at, report.seen_at)
+        return any(
+            other.since > ended_at and other.place == report.place for other in reports if not other.is_transient
+        )
+
+    def _caller(self, text: str) -> Holder:
+        holder = read_holder(text)
+        present_id = self._renamed.get(holder.host_id)
+        return replace(holder, account=present_id) if present_id else holder

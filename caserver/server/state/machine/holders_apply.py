@@ -1,0 +1,49 @@
+"""``apply`` for dismissed and stranded holders. Both end with their leaves."""
+
+from __future__ import annotations
+
+from immutables import Map
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.machine.restore_inputs import RestoreInputs
+from caserver.server.state.stored.holders import Dismissal
+from caserver.server.state.stored.model import CAState, RequestRecord
+from caserver.server.state.stored.results import Applied, Result
+from caserver.server.state.stored.revocation_commands import DismissProcesses, KeepStranded
+
+
+def dismiss_processes(state: CAState, command: DismissProcesses) -> tuple[CAState, Result]:
+    """Store the dismissals."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    index = state.next_index
+    added = dict.fromkeys(command.excusal.ids, Dismissal(command.excusal.at, command.until))
+    return replace(
+        state,
+        index=index,
+        dismissed=(state.dismissed or Map()).update(added) or UNSET,
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "dismissed")),
+    ), Applied(index)
+
+
+def keep_stranded(state: CAState, command: KeepStranded) -> tuple[CAState, Result]:
+    """Store the latest leaf of each holder and service, but no more leaves than the ledger has room for."""
+    leaves = {(leaf.service, leaf.holder): leaf for leaf in (*(state.stranded or ()), *command.leaves)}
+    index = state.next_index
+    return replace(state, index=index, stranded=(*leaves.values(),)[-state.ledger.leaves_max :] or UNSET), Applied(
+        index
+    )
+
+
+def without_expired_holders(state: CAState, now: int) -> CAState:
+    """Return the state without the dismissed and stranded holders whose leaves have expired."""
+    dismissed = Map({name: found for name, found in (state.dismissed or Map()).items() if found.until > now})
+    stranded = tuple(leaf for leaf in state.stranded or () if leaf.not_after > now)
+    return replace(state, dismissed=dismissed or UNSET, stranded=stranded or UNSET)
+
+
+def restored_dismissals(restore: RestoreInputs) -> Map[str, Dismissal] | UnsetType:
+    """Return the dismissals of both states: a restore brings no machine back."""
+    return (restore.snapshot.dismissed or Map()).update(restore.cluster.dismissed or Map()) or UNSET

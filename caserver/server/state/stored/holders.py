@@ -1,0 +1,54 @@
+"""The decisions about holders that outlast all servers. Level 5; ``holders.holding`` has the IDs of processes."""
+
+from __future__ import annotations
+
+from immutables import Map
+
+from caserver.server.state.stored.value import Value
+
+EXCUSED_MAX = 12_000  # processes that fit into one command
+SETTLE_MAX = 3600  # seconds
+
+
+class Excusal(Value, frozen=True):
+    """Processes that nothing waits for, until they call again."""
+
+    ids: tuple[str, ...] = ()
+    at: float = 0.0  # epoch seconds; no call of theirs was later
+
+
+class Dismissal(Value, frozen=True, array_like=True, gc=False):
+    """An operator has declared a process gone."""
+
+    at: float  # as in ``Excusal``
+    until: int  # its leaves have expired then
+
+
+class StrandedLeaf(Value, frozen=True, array_like=True, gc=False):
+    """The leaf of a holder that was behind when its root was withdrawn. The ledger has no such leaves."""
+
+    service: str
+    holder: str  # as in ``HeldBatch``
+    root_id: str
+    index: int
+    seen_at: int
+    not_after: int
+
+
+class Course(Value, frozen=True):
+    """The orders by which the leader finishes a revocation. ``-force`` is none of them: it needs an operator who watches."""
+
+    is_held: bool = False
+    settle: float | None = None  # least seconds for programs to load each step; None: the default
+    skipped: Map[str, float] = Map()  # process -> ``Excusal.at``
+    delivered: tuple[str, ...] = ()  # partners that have got a file
+    delivered_roots: tuple[str, ...] = ()  # the trust bundle in that file
+
+
+class Steering(Value, frozen=True):
+    """A change of the ``Course``. Skips and deliveries are added."""
+
+    is_held: bool = False
+    settle: float | None = None  # None: it stays
+    skip: Excusal = Excusal()
+    delivered: tuple[str, ...] = ()

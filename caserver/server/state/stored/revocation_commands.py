@@ -1,0 +1,73 @@
+"""The commands about revocations, and about the holders that they wait for."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from caserver.server.state.stored.command import BaseCommand
+from caserver.server.state.stored.holders import Excusal, Steering, StrandedLeaf
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
+from caserver.server.state.stored.model import Index, RootID, Stolen
+
+
+class BeginRevocation(BaseCommand, frozen=True):
+    """Stop new leaves for a thief, and announce the roots that must go. A host or token is deleted in the same step."""
+
+    level: ClassVar[int] = 3
+
+    request_id: str
+    at: int
+    expect_index: Index  # of the roots
+    stolen: Stolen
+    root_ids: tuple[RootID, ...]
+
+
+class EndRevocation(BaseCommand, frozen=True):
+    """Close the latest revocation: its holders have confirmed the withdrawal, or the operator has skipped them."""
+
+    level: ClassVar[int] = 4
+
+    at: int
+
+
+class BeginSteeredRevocation(BeginRevocation, frozen=True):
+    """Begin a revocation that the leader finishes."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    steering: Steering
+
+
+class SteerRevocation(BaseCommand, frozen=True):
+    """Let the leader finish the unfinished revocation, or put it on hold."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    request_id: str
+    at: int
+    steering: Steering
+
+
+class DismissProcesses(BaseCommand, frozen=True):
+    """Declare processes of holders gone."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    request_id: str
+    at: int
+    title: str  # for the audit trail
+    excusal: Excusal
+    until: int
+
+
+class KeepStranded(BaseCommand, frozen=True):
+    """Remember holders before the withdrawal of their root. A repetition changes nothing."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    at: int
+    leaves: tuple[StrandedLeaf, ...]
+
+
+RevocationCommand = BeginRevocation | BeginSteeredRevocation | SteerRevocation | EndRevocation
+HolderCommand = DismissProcesses | KeepStranded
