@@ -68,6 +68,7 @@ class _Sight(Struct, frozen=True):
     has_roots: bool | None = None  # None if the program does not show them
     error: str = ""
     is_proof: bool = False  # the look would have found a withdrawn root
+    needs_proof: bool = True  # the program has had a root that it must have dropped
     failure: Obstacle | None = Obstacle.CHECK_FAILED  # without a handshake; None if the port is closed
 
 
@@ -101,6 +102,7 @@ class Check:
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
+        self.is_verified = False  # the same, or it shows its roots and has had no others
         self.is_closed = False  # the port; ``chain`` and ``roots`` are then those with which the program would start
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else ():
@@ -188,6 +190,7 @@ class Check:
         if is_loaded or self.is_closed:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
             self.rules_out_former = self.shows_roots and seen.is_proof
+            self.is_verified = self.shows_roots and (seen.is_proof or not seen.needs_proof)
         elif seen.chain:
             self.obstacle = Obstacle.NOT_LOADED
             if seen.has_roots:
@@ -264,7 +267,7 @@ class Check:
             return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY) if problem else _Sight(error=str(exc))
         except (OSError, ValueError) as exc:
             return _Sight(error=str(exc))
-        return _Sight(chain, has_roots, is_proof=is_proof)
+        return _Sight(chain, has_roots, is_proof=is_proof, needs_proof=bool(gone))
 
     def _unexpired(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
         """Return chain and key of the former leaves that are still valid. The refusal of an expired leaf proves nothing."""

@@ -208,8 +208,8 @@ class Effects:
         A program that has only been sent its roots may have loaded nothing, and still accept the thief.
         """
         check = self._checks[workload][0] if workload in self._checks else None
-        if check is not None and (check.rules_out_former or check.is_closed):
-            return check.rules_out_former
+        if check is not None and (check.is_verified or check.is_closed):
+            return check.is_verified
         if workload.directory is not None or not all(stream.acknowledges for stream in streams):
             return False
         parts = {part for stream in streams for service, part in stream.uses if service == workload.service}
