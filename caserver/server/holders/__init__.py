@@ -1,1 +1,41 @@
-"""Who has a leaf, and how far each holder has followed the roots."""
+"""Who has a leaf, who is connected, and how far each holder has followed the roots. This page is the map.
+
+This room decides when a revocation may say "Revoked". A **holder** (``identity``) is a host, token, login or pod with a valid
+leaf of a service. It has one or more **processes** (``holding``), and is as far as the slowest of them.
+
+**The sources.** Those in memory are in ``records``; ``node.receipts`` passes them to the other servers.
+
+==============  ===========================================  ==========================================================
+Source          Proves                                       Lasts
+==============  ===========================================  ==========================================================
+ledger          a leaf was issued, and who has sent its CSR  on disk, until its root is withdrawn
+stranded leaf   a holder was behind at a withdrawal          on disk, until that leaf expires
+``receipt``     a leaf was sent, also from a cache           while a server runs
+``tallies``     no leaf lacks a receipt                      while a server runs
+``reported``    which roots and which chain are in effect    while a server runs; a connected agent sends it again
+``attendance``  a process is connected; its services         while a server runs; a connected agent renews it
+dismissal       an operator has declared a process gone      on disk, until its leaves expire
+skip            one revocation may go on without a process   on disk, until a restore or a further revocation
+==============  ===========================================  ==========================================================
+
+**Which source wins.**
+
+1. A deleted host or token is no holder, whatever else is known (``deleted``).
+2. A report wins over a receipt, because a leaf that was sent is not yet in use. A receipt wins over the ledger.
+3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
+4. A call wins over an earlier dismissal, skip or shutdown (``excusals``). Silence changes nothing but the presence.
+5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
+6. A leaf without any holder makes the result unknown (``doubts``). Only ``-force`` gets past that.
+
+**The way to a verdict.** Read the files in this order:
+
+==============  ======================================================================================================
+``presence``    connected, away or unknown; ``disturbances`` remembers why agents may be reconnecting
+``processes``   which processes a holder has, and which of them are gone or no longer serve the service
+``census``      all holders, from all sources
+``evidence``    who has confirmed a goal, who is verified, and who blocks; ``findings`` and ``reasons`` put it in words
+``risks``       when a holder that stays behind breaks
+==============  ======================================================================================================
+
+``tests/features/search`` tries every short order of events against these rules.
+"""
