@@ -10,11 +10,14 @@ from caserver.cli.ca.revoke import Run
 from caserver.cli.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from caserver.common.environment import SystemEntropy
+from caserver.common.text.fields import Secret
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import leads_to
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import tag_of_id
 from caserver.pki.spiffe import ServiceID
+from caserver.server.acl.permissions import Caller
+from caserver.server.holders.identity import holder_of
 from caserver.server.state.views.links import offered
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import World
@@ -76,6 +79,7 @@ class Agent(Holder):
 
     is_transient: bool = False
     name: str = ""  # that it gives itself
+    configured: tuple | None = None  # its list of services; None: it is an older agent, which sends none
 
     @property
     def query(self):
@@ -97,7 +101,7 @@ class Agent(Holder):
             )
         await self.report()
 
-    async def report(self, *, is_last=False, **changes):
+    async def report(self, *, is_last=False, shuts_down=False, **changes):
         entry = {
             "Service": self.service,
             "ExpiresAt": describe(split_chain(self.chain)[0]).not_after,
@@ -107,6 +111,7 @@ class Agent(Holder):
             "Obstacle": self.obstacle,
         }
         body = {"Reporter": self.reporter, "Services": [entry | self.extra | changes], "IsLast": is_last}
+        body |= {"Configured": self.configured, "ShutsDown": shuts_down}
         body |= {"Run": self.run} if self.run else {}
         return await put(
             self.world, f"{REPORT}?holder={self.name}", body | {"IsTransient": self.is_transient}, self.token
@@ -130,6 +135,7 @@ class Fleet:
     told: list[str] = field(default_factory=list)  # progress of the command
     each_second: list = field(default_factory=list)  # called after each pause of the command
     before_holders: list = field(default_factory=list)  # the same, but before the holders follow
+    queries: set = field(default_factory=set)  # holder and reporter of each agent that waits for the roots
 
     @property
     def state(self):
@@ -144,7 +150,21 @@ class Fleet:
         self.holders[self.holders.index(holder)] = agent
         read(await agent.renew())
         await agent.follow()
+        self.connect()
         return agent
+
+    def connect(self):
+        """Let the running agents wait in a blocking query, and end those of the others."""
+        node = self.world.node
+        wanted = set()
+        for agent in (holder for holder in self.holders if isinstance(holder, Agent) and holder.is_running):
+            if token := node.gate.token(Caller(Secret(agent.token))):
+                wanted.add((holder_of(token, "127.0.0.1", name=agent.name), agent.reporter))
+        for client in sorted(self.queries - wanted):
+            node.receipts.presence.end(*client)
+        for client in sorted(wanted - self.queries):
+            node.receipts.presence.begin(*client)
+        self.queries = wanted
 
     async def sibling(self, agent, reporter):
         """Start a further process with the token and the address of an agent."""
@@ -157,6 +177,7 @@ class Fleet:
     def restart_servers(self):
         """Let the server lose its memory. Its parts keep their references, so the table starts anew in place."""
         world = self.world
+        self.queries = set()
         world.node.receipts.__init__(
             world.log,
             leader=lambda: world.node.leader,
@@ -196,6 +217,7 @@ class Fleet:
 
     async def pass_time(self, seconds):
         """Let running agents follow at once, and other holders in the last second of the routine window."""
+        self.connect()
         await self.world.clock.advance(seconds)
         for action in self.before_holders:
             await action()

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from caserver.errors import InvalidQuery
 from caserver.pki.effect_report import ANNOUNCED, REPORTER
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView
+from caserver.server.api.freshness import refresh
 
 
-@contextmanager
-def attending(node: NodeView, call: Call) -> Iterator[None]:
+@asynccontextmanager
+async def attending(node: NodeView, call: Call) -> AsyncIterator[None]:
     """Count the caller of a blocking query as connected during the block."""
-    if not (holder := _holder(node, call) if call.options.index else ""):
+    if not (holder := await _holder(node, call) if call.options.index else ""):
         yield
         return
     given = call.options.flags.get(REPORTER, "")
@@ -27,8 +28,10 @@ def attending(node: NodeView, call: Call) -> Iterator[None]:
         contacts.end(holder, reporter)
 
 
-def _holder(node: NodeView, call: Call) -> str:
+async def _holder(node: NodeView, call: Call) -> str:
     """Return nothing for a caller that can be no holder. Everybody may read the roots, and must not fill the table."""
+    if call.options.token and node.gate.is_valid(call.options.token) is False:
+        await refresh(node, call.options)  # this server may lack the latest login, and the query may last half an hour
     if node.gate.is_valid(call.options.token) is False and not node.gate.allows(call.caller(node), SERVICE_WRITE):
         return ""
     try:

@@ -299,7 +299,8 @@ class _Scale:
         else:
             evidence.written += 1
         for process, report in zip(processes, reports, strict=True):
-            if note_of(report) != Note.VERIFIED:
+            # An agent that has lost its state does not know which roots its program must have dropped.
+            if note_of(report) != Note.VERIFIED or (report.unchecked and self._goal.step is RevocationStep.WITHDRAW):
                 self._unverified.append((holding.holder, finding_of(holding, process, _unverified(process, report))))
                 return
         evidence.verified += 1

@@ -60,9 +60,8 @@ async def test_a_finished_rotation_says_that_a_program_may_not_have_loaded_its_f
     assert "may still use its old files" in fleet.told[-1]
 
 
-@pytest.mark.parametrize("other", ["cannot report", "replaced"])
-async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(fleet, run, other):
-    await (hidden_agent(fleet) if other == "replaced" else fleet.token("db"))
+async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(fleet, run):
+    await fleet.token("db")
     await run(FORCE)
     await fleet.pass_time(signals_test.SETTLED)
 

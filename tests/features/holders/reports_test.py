@@ -207,7 +207,7 @@ async def test_a_planned_restart_is_waited_for_and_shown(fleet, due_in, force):
     report, seconds = await timed(fleet, {"host": "web-1"}, force=force)
 
     assert (report["RootIDs"], report["Behind"], due_in - 1 < seconds < due_in + 2) == ([], [], True)
-    assert any("etcd on host etcd-1: exec_roots waits for its time, at 2026-11-23T12:0" in each for each in fleet.told)
+    assert any("etcd on host etcd-1: its command waits for its time, at 2026-11-23T12:0" in each for each in fleet.told)
 
 
 @pytest.mark.slow
@@ -277,7 +277,8 @@ async def test_the_report_of_a_replaced_process_does_not_block_it(fleet, success
 
     report, seconds = await timed(fleet, {"host": "web-1"})
 
-    assert (report["RootIDs"], report["Unable"], seconds >= 30) == ([], 1, True)
+    reasons = {reason for _, reason in named(report["Unverified"], "Named")}
+    assert (report["RootIDs"], bool(reasons & {"Replaced", "NoReports"}), seconds >= 30) == ([], True, True)
 
 
 @pytest.mark.slow

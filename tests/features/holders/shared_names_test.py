@@ -298,32 +298,16 @@ async def hidden_after_the_rotation(fleet):
 
 
 @pytest.mark.parametrize("name", ["", "web-2"])
-async def test_an_agent_at_another_place_takes_over_unless_a_thief_would_gain(fleet, name):
+async def test_an_agent_at_another_place_does_not_take_over_in_a_rotation_either(fleet, name):
     await fleet.agent("web-1")
     await hidden_agent(fleet, name)
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await fleet.pass_time(100)
-    assert (await fleet.survey())["HoldersBehind"] == 0
+    assert (await fleet.survey())["HoldersBehind"] == 1
 
     report = await fleet.revoke({"host": "web-1"}, force=True)
 
     assert (report["RootIDs"], len(named(report)), (await fleet.survey())["AtRisk"]) == ([], 1, 1)
-
-
-@pytest.mark.parametrize("unknown", ["the report is lost", "the report has no roots"])
-async def test_an_agent_with_unknown_roots_yields_to_none_at_another_place(fleet, unknown):
-    thief, stopped = await fleet.agent("web-1"), await fleet.agent("web-2")
-    read(await fleet.ask({"host": "web-1"}))
-    await fleet.pass_time(1)
-    stopped.is_running = False
-    if unknown == "the report has no roots":
-        await stopped.report(Roots=[])
-    await fleet.pass_time(100)
-    await fleet.sibling(stopped, "1")
-    if unknown == "the report is lost":
-        fleet.restart_servers()
-
-    assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
 
 
 async def test_a_run_that_has_ended_with_a_failure_yields_to_the_next_one(fleet):
@@ -373,15 +357,17 @@ async def test_force_gives_a_healthy_agent_its_time_after_a_restart(fleet):
     assert not web.accepts(thief.leaf)
 
 
-async def test_a_worker_without_the_new_root_is_not_awaited_beside_a_later_one(fleet):
+async def test_a_worker_that_is_away_is_named_but_not_awaited_beside_a_later_one(fleet):
     await fleet.agent("web-1")
     killed = await fleet.reporting(await fleet.token(), is_transient=True)
     killed.is_running = False
     await fleet.sibling(killed, "1")
+    await fleet.pass_time(60)
     read(await fleet.ask({"host": "web-1"}))
     await fleet.pass_time(1)
 
-    assert read(await fleet.ask({}))["HoldersBehind"] == 0
+    report = read(await fleet.ask({}))
+    assert (report["HoldersBehind"], report["Unverified"]["Named"][0]["Reason"]) == (0, "Replaced")
 
 
 @pytest.mark.parametrize("name", ["", "true", "0123456789abcdef+host"])
@@ -395,7 +381,7 @@ async def test_an_order_with_an_invalid_reporter_is_refused(fleet, name):
 
 
 @pytest.mark.parametrize("earlier", ["withdraw", "revoke -force"])
-async def test_an_agent_with_a_root_that_left_earlier_yields_to_none_at_another_place(fleet, earlier):
+async def test_an_agent_with_a_root_that_left_earlier_is_named_beside_one_at_another_place(fleet, earlier):
     thief, _ = await fleet.agent("web-1"), await fleet.agent("web-3")
     stopped, root = await hidden_agent(fleet), fleet.state.active_root
     if earlier == "withdraw":
@@ -410,13 +396,7 @@ async def test_an_agent_with_a_root_that_left_earlier_yields_to_none_at_another_
     stolen = thief.leaf
     report = await fleet.revoke({"host": "web-1"})
 
-    assert (named(report), stopped.accepts(stolen)) == ([("host web-2", "Silent")], True)
-
-
-async def test_an_agent_with_both_roots_yields_to_none_at_another_place(fleet):
-    thief, stopped = await hidden_after_the_rotation(fleet)
-
-    assert (named(await fleet.revoke({})), stopped.accepts(thief.leaf)) == ([("host web-2", "Silent")], True)
+    assert (named(report["CutOff"], "Named"), stopped.accepts(stolen)) == ([("host web-2", "Silent")], True)
 
 
 async def test_a_skipped_agent_stays_at_risk_beside_one_at_another_place(fleet, maybe_restart):
@@ -426,32 +406,6 @@ async def test_a_skipped_agent_stays_at_risk_beside_one_at_another_place(fleet, 
     await fleet.pass_time(100)
 
     assert ((await fleet.survey())["AtRisk"], stopped.accepts(thief.leaf)) == (1, True)
-
-
-@pytest.mark.parametrize(("has_revoked", "restarts"), [(True, False), (False, True)])
-async def test_an_agent_that_cannot_have_a_revoked_root_yields_to_any_later_one(fleet, has_revoked, restarts):
-    await fleet.agent("web-1")
-    await fleet.agent("web-3")
-    if has_revoked:
-        assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
-    await hidden_agent(fleet)
-    read(await put(fleet.world, "/v1/connect/ca/rotate"))
-    if restarts:
-        fleet.restart_servers()
-    await fleet.pass_time(100)
-
-    assert (await fleet.survey())["HoldersBehind"] == 0
-
-
-async def test_a_later_agent_behind_an_address_does_not_take_over_in_a_rotation(fleet):
-    stopped = await fleet.reporting(await fleet.token())
-    stopped.is_running = False
-    await fleet.pass_time(1)
-    await fleet.sibling(stopped, "1")
-    read(await put(fleet.world, "/v1/connect/ca/rotate"))
-    await fleet.pass_time(100)
-
-    assert (await fleet.survey())["HoldersBehind"] == 1
 
 
 async def follow_rotation(fleet):
@@ -464,9 +418,7 @@ async def test_a_rotation_names_an_agent_without_a_successor_at_its_place(fleet)
 
     report = await follow_rotation(fleet)
 
-    (check,) = check_holders(report, fleet.world.clock.now())
-    assert (is_done(report), check.is_warning) == (True, True)
-    assert all("web on host web-2" in each for each in (check.result, fleet.told[-1]))
+    assert (is_done(report), named(report, "Holders")) == (False, [("host web-2", "Silent")])
 
 
 async def test_a_rotation_waits_for_the_earlier_one_of_two_healthy_agents(fleet):
@@ -491,7 +443,7 @@ async def test_a_rotation_does_not_name_an_agent_with_a_successor_at_its_place(f
     await fleet.pass_time(100)
     await fleet.sibling(successor, "1")
 
-    assert (await fleet.survey())["Unattended"] == []
+    assert (await fleet.survey())["HoldersBehind"] == 0
 
 
 async def test_doctor_gives_the_earlier_one_of_two_agents_its_time(fleet):
@@ -512,7 +464,7 @@ async def test_a_script_that_has_gone_silent_causes_no_warning(fleet):
     await follow_rotation(fleet)
     await fleet.pass_time(100)
 
-    assert (await fleet.survey())["Unattended"] == []
+    assert (await fleet.survey())["Holders"] == []
 
 
 async def test_the_name_of_a_silent_agent_stays_text(fleet):

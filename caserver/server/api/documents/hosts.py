@@ -174,5 +174,6 @@ class HostsStatus(Document, frozen=True):
     away: Annotated[Count, Meta(description="Hosts that are out of contact, without the vanished ones.")]
     vanished: Annotated[Count, Meta(description="Ephemeral machines that are out of contact.")]
     gone: Annotated[Count, Meta(description="Hosts that have shut down, or that an operator has dismissed.")]
+    unknown: Annotated[Count, Meta(description="Hosts whose presence is unknown, as just after an election.")]
     matched: Count
     hosts: tuple[HostAnswer, ...]

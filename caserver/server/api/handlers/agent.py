@@ -137,15 +137,16 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
     call.check_namespace()
     check_ca(node, call)
     options = call.options
-    with node.blocked.slot() if options.index else nullcontext(), attending(node, call):
-        cached = await node.leaf_cache.leaf(
-            call.caller(node),
-            call.tail,
-            after=options.index,
-            wait=wait_time(options, node.clock.monotonic()),
-            current=options.revalidate,
-            on_block=call.on_block,
-        )
+    async with attending(node, call):
+        with node.blocked.slot() if options.index else nullcontext():
+            cached = await node.leaf_cache.leaf(
+                call.caller(node),
+                call.tail,
+                after=options.index,
+                wait=wait_time(options, node.clock.monotonic()),
+                current=options.revalidate,
+                on_block=call.on_block,
+            )
     return _leaf_reply(node, call, cached)
 
 

@@ -191,7 +191,7 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
 
 async def newer_roots(node: NodeView, call: Call, is_same: Callable[[], bool] | None = None) -> CAState:
     """Return this server's fresh state after the wait of a blocking query, and once it has roots."""
-    with attending(node, call):
+    async with attending(node, call):
         has_waited = await block(node, call, with_servers(node, call.options, roots_index), is_same)
     if not has_waited:
         await refresh(node, call.options)

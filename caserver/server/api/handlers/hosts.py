@@ -141,6 +141,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
         away=counts["away"],
         vanished=counts["vanished"],
         gone=counts["gone"],
+        unknown=counts["unknown"],
         failing=len(failing),
         matched=len(found),
         hosts=tuple(_with_reports(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
@@ -152,11 +153,13 @@ def _facts(host: Host, presence: Presence, now: int, restored_index: int) -> set
     """Name the counts of the status that include a host."""
     if not host.is_present:
         return {"gone"}
+    is_missed = presence is Presence.UNKNOWN or (presence is Presence.AWAY and not host.is_ephemeral)
     facts = {
         "joined": True,
         "shared": is_shared(host),
         "silent": is_silent(host, now),
-        "missing": host.modify_index <= restored_index and presence is not Presence.CONNECTED,
+        "missing": host.modify_index <= restored_index and is_missed,
+        "unknown": presence is Presence.UNKNOWN,
         "vanished" if host.is_ephemeral else "away": presence is Presence.AWAY,
         "gone": presence is Presence.GONE,
     }

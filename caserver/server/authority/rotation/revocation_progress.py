@@ -21,6 +21,7 @@ from caserver.server.holders.presence import Presence
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, RevocationStep
 from caserver.server.operations.revocation import Cause, Wait
+from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.holders import Course
 from caserver.server.state.stored.model import CAState, RootID, Stolen
 from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
@@ -136,19 +137,23 @@ def _fixed_times(
         )
     if unseen := unseen_holders(census, evidence, going, stolen):
         yield Wait(Cause.UNSEEN, after(rotated_at, routine), f"there is a fixed time for {unseen}")
-    if deleted := census.deleted_under(going) - {Holder(Kind.HOST, thief.id) for thief in stolen}:
-        deleted_at = min(rotated_at, max(_deleted_at(state, owner) or rotated_at for owner in deleted))
+    if deleted_at := min(rotated_at, last_deletion(state, census, going, stolen, timing.now)):
         text = "a host or token was just deleted, and its machine may return with a new one"
         yield Wait(Cause.DELETION, after(deleted_at, routine), text)
     if evidence.behind:  # a skipped agent that runs after all calls within this time
         yield Wait(Cause.REISSUE, after(rotated_at, timing.window), "holders order their new leaves in turn")
 
 
-def _deleted_at(state: CAState, owner: Holder) -> int:
-    """Return the latest time at which a host or token may have been deleted; 0 if that is unknown, as below level 4."""
-    if not state.edits:
-        return 0
-    return max(1, state.edits.latest.get(f"{owner.kind}/{owner.account}", state.edits.complete_after))
+def last_deletion(state: CAState, census: Census, going: Sequence[RootID], stolen: Sequence[Stolen], now: int) -> int:
+    """Return when an honest holder under these roots was last deleted; 0 if none was.
+
+    Its machine may have got a new token, and counts as deleted until it calls. Below level 4, the state has no such time.
+    """
+    deleted = census.deleted_under(going) - {Holder(Kind.HOST, thief.id) for thief in stolen}
+    edits = state.edits or Edits(now)
+    return max(
+        (edits.latest.get(f"{owner.kind}/{owner.account}", edits.complete_after) for owner in deleted), default=0
+    )
 
 
 def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], stolen: Sequence[Stolen]) -> str:

@@ -2,7 +2,7 @@
 
 ``revocation_progress`` decides on the real waits; a test compares the two.
 
-The estimate lacks twice the ``exec_roots_spread`` of the hosts, because the servers do not know that setting in advance.
+The estimate lacks the spreads of the commands of hosts, because the servers do not know those settings in advance.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
-from caserver.server.authority.rotation.revocation_progress import unseen_holders
+from caserver.server.authority.rotation.revocation_progress import last_deletion, unseen_holders
 from caserver.server.holders.census import Census
 from caserver.server.holders.evidence import Evidence
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN, SIGNED_MAX, URGENT_SHARE, urgent_window
@@ -54,10 +54,12 @@ def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: 
     window, partners = urgent_window(state, leaves), [*filter(may_trust, partners_of(state))]
     evidence = _without_one_host(evidence)
     unseen = unseen_holders(census, evidence, going, ())
+    since_deletion = abs(now - last_deletion(state, census, going, (), now))
     waits = {
         "": window,
         "partners": max(polling_time(state), RENEW_WINDOW_MIN if partners else 0),
         **({unseen: RENEW_WINDOW_MIN} if unseen else {}),
+        "unknown holders (a host or token was deleted)": RENEW_WINDOW_MIN - since_deletion,
         "readers of the bundle endpoint": POLLED_WITHIN if census.is_bundle_read or evidence.serves_bundle else 0,
         "pods, unless you restart them": max([0, *(each.renewed_by - now for each in census.pods)]),
     }

@@ -1,0 +1,299 @@
+"""Holders are connected, away or gone, and an operator gets past those that are away."""
+
+import asyncio
+
+import pytest
+import pytest_asyncio
+
+from caserver.pki.host_proof import make_proof
+from caserver.server.holders.attendance import LINGER
+from caserver.server.internode.releases import Release
+from tests.contract.acl_world import get, put
+from tests.contract.revoking import new_key, read
+from tests.contract.world import waiting
+from tests.features.holders.receipts_test import record_leaves
+from tests.features.machines import rig as machines
+from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
+
+LEAF = "/v1/agent/connect/ca/leaf/web"
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with led_fleet() as found:
+        await found.checked("shop-1", "shop")
+        await found.checked("db-1", "db")
+        yield found
+
+
+async def blockers(fleet):
+    """Return the blockers on any day, which must be those of a plan."""
+    found = names((await fleet.survey())["Blockers"])
+    assert names((await fleet.finish("plan", host="shop-1"))["Blockers"]) == found
+    return found
+
+
+@pytest.mark.parametrize("path", ["/v1/connect/ca/roots?", f"/v1/connect/ca/roots?reporter={'0' * 16}&", f"{LEAF}?"])
+async def test_a_host_is_connected_while_its_query_waits(fleet, path):
+    host = await fleet.host("web-1")
+    if "reporter" in path:
+        await fleet.stop(await fleet.reporting(host))
+    read(await get(fleet.world, path, host.token))
+    assert (await fleet.presence())["web-1"] == "away"
+
+    query = await waiting(fleet.world, f"{path}index=9999&wait=100s&token={host.token}")
+    await fleet.pass_time(99)
+    assert (await blockers(fleet), (await fleet.presence())["web-1"]) == ([], "connected")
+    await fleet.pass_time(2)
+    await query
+    await fleet.pass_time(LINGER - 2)
+    assert await blockers(fleet) == []
+    await fleet.pass_time(2)
+
+    assert (await blockers(fleet), (await fleet.presence())["web-1"]) == ([("host web-1", "Away")], "away")
+
+
+async def test_a_query_without_a_token_leaves_no_record(fleet):
+    before = fleet.world.node.receipts.number
+
+    query = await waiting(fleet.world, "/v1/connect/ca/roots?index=9999&wait=1s&holder=made-up")
+    await fleet.world.clock.advance(2)
+
+    assert ((await query).status, fleet.world.node.receipts.number) == (200, before)
+
+
+async def test_the_next_query_of_an_idle_host_leaves_no_record(fleet):
+    receipts = fleet.world.node.receipts
+    before = receipts.number
+    for client in fleet.queries:
+        receipts.presence.end(*client)
+        await fleet.world.clock.advance(1)
+        receipts.presence.begin(*client)
+    await fleet.world.clock.advance(QUIET)
+    await fleet.survey()
+
+    assert receipts.number == before
+
+
+async def test_a_kept_survey_shows_a_stopped_agent_and_its_return(fleet):
+    web = await fleet.checked("web-1")
+    closing = asyncio.ensure_future(fleet.world.node.receipts.presence.run())
+    seen = []
+    for web.is_running in (True, False, True):
+        await fleet.pass_time(LINGER + 1)
+        seen.append((await fleet.presence())["web-1"])
+    closing.cancel()
+
+    assert seen == ["connected", "away", "connected"]
+
+
+async def test_skip_away_gets_past_all_but_the_failing_holders_which_come_first(fleet):
+    off, once, failed, failing = [await fleet.checked(name) for name in ("a-off", "b-once", "y-failed", "z-failing")]
+    await once.report(is_last=True)
+    await failed.report(Obstacle="NotLoaded")
+    failing.obstacle = "CommandFailed"
+    read(await get(fleet.world, LEAF))
+    await fleet.stop(off, once, failed)
+    await fleet.pass_time(200)
+    stuck = [("host y-failed", "Away"), ("host z-failing", "CommandFailed")]
+    assert (await blockers(fleet))[:4] == [*stuck, ("host a-off", "Away"), ("host b-once", "Away")]
+    assert (await fleet.survey())["Blockers"]["Skippable"] == 3
+
+    for flags in (["plan"], []):
+        report = await fleet.finish("skip-away", *flags, host="shop-1")
+        assert (names(report["Blockers"]), report["Skipped"]["Total"]) == (stuck, 3)
+    failing.obstacle = ""
+    assert await fleet.run_for(60, step=10) is None
+    read(await fleet.dismiss(name="y-failed"))
+
+    assert await fleet.run_for(60, step=5)
+    report = await fleet.status()
+    assert (report["Skipped"]["Total"], report["HoldersBehind"], report["Gone"], report["Verified"]) == (3, 3, 1, 2)
+    survey = await fleet.survey()
+    assert (survey["HoldersBehind"], survey["CutOff"]["Total"], survey["Awaited"]) == (3, 3, 0)
+
+
+@pytest.mark.parametrize("event", ["it calls", "a further revocation", "it leaves later"])
+async def test_a_skip_ends(fleet, event):
+    web = await fleet.checked("web-1")
+    await fleet.stop(*([] if event == "it leaves later" else [web]))
+    await fleet.finish("skip-away", host="shop-1", settle="10s")
+    if event == "it calls":
+        await web.report()
+    elif event == "a further revocation":
+        await fleet.finish(service="db")
+    web.is_running = False
+
+    assert await fleet.run_for(80, step=10) is None
+    report = await fleet.status()
+    assert (report["Step"], names(report["Blockers"]), report["SettleSeconds"]) == (
+        "rotate",
+        [("host web-1", "Away")],
+        10,
+    )
+
+
+async def test_after_an_election_a_skip_waits_until_the_agents_could_reconnect(fleet):
+    await fleet.stop(await fleet.checked("web-1"))
+    fleet.world.leader_log.become_leader()
+
+    report = await fleet.finish("skip-away", host="shop-1")
+
+    assert (await fleet.presence())["web-1"] == "unknown"
+    assert (report["Skipped"]["Total"], report["Blockers"]["Unsure"], report["Waits"][0]["Cause"]) == (
+        0,
+        1,
+        "Reconnecting",
+    )
+    assert 40 < await fleet.run_for(60, step=4) < 60
+
+
+@pytest.mark.parametrize("way", ["shutdown", "dismissal"])
+async def test_a_holder_that_is_gone_is_counted_until_it_calls_again(fleet, way):
+    web = await fleet.checked("web-1")
+    await web.report(is_last=way == "shutdown", shuts_down=True)
+    await fleet.stop(web)
+    if way == "dismissal":
+        totals = [
+            read(await fleet.dismiss(name="host web-1", plan=plan))["Total"] for plan in ("true", "false", "false")
+        ]
+        assert totals == [1, 1, 0]
+    assert (await blockers(fleet), (await fleet.survey())["Gone"], (await fleet.presence())["web-1"]) == ([], 1, "gone")
+
+    web.is_running = True
+    fleet.connect()
+    await fleet.stop(web)
+
+    assert await blockers(fleet) == [("host web-1", "Away")]
+
+
+async def test_a_dismissal_spares_the_connected_process_and_ends_with_the_leaf(fleet):
+    former = await fleet.checked("web-1")
+    await fleet.stop(former)
+    moved = await fleet.sibling(former, "1")
+    read(await fleet.dismiss(name=former.id))
+    assert (await blockers(fleet), (await fleet.presence())["web-1"]) == ([], "connected")
+
+    await fleet.stop(moved)
+    assert await blockers(fleet) == [("host web-1", "Away")]
+    await fleet.world.clock.advance(74 * 3600)
+    assert not fleet.state.dismissed
+
+
+@pytest.mark.parametrize(
+    ("query", "status"),
+    [
+        ({"name": "db-1"}, 409),
+        ({"name": "db"}, 404),
+        ({"name": ""}, 400),
+        ({}, 400),
+        ({"name": "db-1", "vanished": ""}, 400),
+    ],
+)
+async def test_a_wrong_dismissal_is_refused(fleet, query, status):
+    assert ((await fleet.dismiss(**query)).status, bool(fleet.state.dismissed)) == (status, False)
+
+
+async def test_a_running_service_fails_at_once_without_its_grant(fleet):
+    web = await fleet.checked("web-1")
+    await fleet.survey()
+
+    read(await put(fleet.world, f"/v1/acl/host/{web.id}", {"Services": ["metrics"]}))
+
+    assert read(await get(fleet.world, "/v1/acl/hosts/status"))["Failing"] == 1
+    assert await blockers(fleet) == [("host web-1", "NoGrant")]
+
+
+@pytest.mark.parametrize("still_serves", [True, False])
+async def test_an_older_agent_without_the_grant_blocks_only_if_it_asks_for_the_service(fleet, still_serves):
+    web = await fleet.agent("web-1")
+    read(await put(fleet.world, f"/v1/acl/host/{web.id}", {"Services": ["metrics"]}))
+    await fleet.finish(host="shop-1")
+    await fleet.run_for(20, step=4)
+    if still_serves:
+        await web.report(Obstacle="NoLeaf")
+
+    assert (await fleet.run_for(80, step=8) is None) == still_serves
+
+
+async def test_a_refused_service_fails_until_its_agent_drops_it(fleet):
+    web = await fleet.checked("web-1", configured=("web", "billing"))
+    await web.report(Service="billing", ExpiresAt=0, Roots=[], Path=[], Obstacle="NoLeaf")
+    survey = await fleet.survey()
+    assert (await blockers(fleet), survey["Failing"], survey["AtRisk"]) == ([("host web-1", "NoGrant")], 1, 0)
+
+    web.configured = ("web",)
+    await web.report()
+
+    assert (await blockers(fleet), (await fleet.survey())["Unverified"]["Total"]) == ([], 0)
+
+
+async def test_vanished_machines_are_only_counted_and_are_dismissed_together(fleet):
+    world = fleet.world
+    await machines.set_up(world)
+    agents = [await fleet.checked("off-1")]
+    for name in ("vm-1", "vm-2"):
+        proof = make_proof(new_key(), int(world.clock.now().timestamp()), {"ephemeral": "yes"})
+        body = {"Proof": proof, "AuthMethod": "cloud", "BearerToken": machines.jwt_of(world, name)}
+        token = read(await machines.post(world, machines.JOIN, body))["SecretID"]
+        agents.append(await fleet.reporting(await fleet.holder("web", token, "")))
+    await fleet.stop(*agents)
+    read(await put(world, "/v1/connect/ca/rotate"))
+    await fleet.pass_time(1)
+
+    survey = await fleet.survey()
+    hosts = read(await get(world, "/v1/acl/hosts/status"))
+    assert (names(survey["Blockers"]), survey["Blockers"]["Vanished"], survey["AtRisk"]) == (
+        [("host off-1", "Away")],
+        2,
+        1,
+    )
+    assert (hosts["Away"], hosts["Vanished"], hosts["Hosts"][0]["Name"]) == (1, 2, "off-1")
+    assert read(await fleet.dismiss(vanished="")) == {"Total": 2, "Vanished": 2, "Named": []}
+    assert (await fleet.survey())["Blockers"]["Total"] == 1
+
+
+async def test_a_denied_service_is_foreseen(fleet):
+    read(await put(fleet.world, "/v1/connect/ca/deny?service=db"))
+
+    assert await blockers(fleet) == [("host db-1", "Denied")]
+
+
+async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
+    record_leaves(fleet.world, "web")
+    assert "no record" in (await fleet.survey())["Blockers"]["Unknown"]
+    assert "no record" in (await fleet.finish("plan", host="shop-1"))["Blockers"]["Unknown"]
+
+    await fleet.revoke({"host": "shop-1"}, force=True, settle=0)
+
+    assert names((await fleet.survey())["CutOff"]) == [("unknown holders", "NoNewLeaf")]
+    read(await fleet.dismiss(name="unknown holders"))
+    assert (await fleet.survey())["Holders"] == []
+
+
+async def test_the_agents_of_a_lost_server_get_time_to_reach_another():
+    async with led_fleet(dev=False, leader="n2") as fleet:
+        log = fleet.world.leader_log
+        log.link("n3", up=False)
+        await fleet.checked("web-1")
+        await fleet.pass_time(QUIET)
+        leader = fleet.world.hop.servers["n2"].node.surveyor
+        seen = []
+        for is_linked, seconds in ((True, LINGER), (False, 0), (False, 39), (False, 1), (True, 0)):
+            log.link("n1", up=is_linked)
+            await fleet.world.clock.advance(seconds)
+            survey = await leader.current(exact=True)
+            seen += [sighting.presence for sighting in survey.census.hosts.values()]
+
+        assert (seen, survey.evidence.verified) == (["connected", "unknown", "unknown", "away", "connected"], 1)
+
+
+@pytest.mark.parametrize("other", ["is older", "does not answer"])
+async def test_nobody_is_away_who_may_be_at_another_server(other):
+    releases = {"n3": Release("0.4.0", 4)} if other == "is older" else {}
+    async with led_fleet(dev=False, leader="n2", releases=releases) as fleet:
+        fleet.world.log.link("n3", up=other == "does not answer")
+
+        await fleet.stop(await fleet.checked("web-1"))
+
+        assert ((await fleet.survey())["Away"]["Total"], await fleet.presence()) == (0, {"web-1": "unknown"})

@@ -1,0 +1,197 @@
+"""The leader finishes a revocation by its stored course, and names each wait."""
+
+import pytest
+import pytest_asyncio
+
+from caserver.server.internode.releases import Release
+from caserver.server.state.stored.holders import Steering
+from caserver.server.state.stored.model import Stolen
+from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation
+from tests.contract.acl_world import MASTER, get, made_token, put
+from tests.contract.revoking import read
+from tests.features.holders.reports_test import add_file_partner
+from tests.features.revocation.api_test import HEADERS, restore, save
+from tests.testkit.rigs.led_fleet import led_fleet, names
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with led_fleet() as found:
+        found.thief = await found.checked("shop-1", "shop")
+        found.web = await found.checked("web-1")
+        yield found
+
+
+def waits(report):
+    return {wait["Cause"]: wait["Seconds"] for wait in report["Waits"]}
+
+
+async def test_one_request_suffices_even_if_its_token_ends(fleet):
+    token = await made_token(fleet.world, Policies=[{"Name": "global-management"}])
+    read(await fleet.ask({"finish": "", "host": "shop-1"}, token["SecretID"]))
+    await fleet.world.fetch("DELETE", f"/v1/acl/token/{token['AccessorID']}", HEADERS)
+
+    assert (await fleet.run_for(10), fleet.web.accepts(fleet.thief.leaf)) == (4, False)
+    for report in (await fleet.status(), await fleet.finish(), await fleet.finish("skip-away")):
+        assert (report["RootIDs"], report["Verified"], report["Unverified"]["Total"]) == ([], 1, 0)
+        assert "Mosquitto" not in str(report["Warnings"])
+
+
+async def test_a_released_request_keeps_its_manual_steps(fleet):
+    read(await fleet.ask({"host": "shop-1"}))
+
+    assert await fleet.run_for(100, step=20) is None
+    report = await fleet.status()
+    assert (report["Step"], report["MayWithdraw"], report["Finishes"]) == ("rotate", True, False)
+    await fleet.finish()
+    assert await fleet.run_for(10)
+
+
+async def test_the_leader_makes_the_rotation_that_a_lost_leader_has_left_out_and_shows_a_failure(fleet):
+    log = fleet.world.leader_log
+    roots = tuple(root.id for root in fleet.state.roots)
+    now = int(fleet.world.clock.now().timestamp())
+    log.commit(
+        BeginSteeredRevocation("lost", now, fleet.state.roots_index, Stolen("host", fleet.thief.id), roots, Steering())
+    )
+    log.fail_next(1000)
+    await fleet.pass_time(1)
+    assert "simulated failure" in (await fleet.status())["Fault"]
+
+    log.fail_next(0)
+
+    assert await fleet.run_for(20)
+    assert ((await fleet.status())["Fault"], fleet.web.accepts(fleet.thief.leaf)) == ("", False)
+
+
+async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_leader(fleet):
+    await fleet.finish(host="shop-1", settle="100s")
+    await fleet.run_for(2)
+    await fleet.pass_time(60)
+
+    for query in ({"finish": ""}, {"step": "withdraw"}, {"step": "withdraw", "force": ""}):
+        report = read(await fleet.ask(query))
+        assert (report["Step"], report["MayWithdraw"], waits(report)) == ("rotate", False, {"Settle": 40})
+    fleet.world.leader_log.become_leader()
+    await fleet.pass_time(1)
+    assert waits(await fleet.status())["Settle"] >= 99
+    await fleet.finish(settle="0s")
+    assert await fleet.run_for(10)
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason", "seconds"),
+    [
+        ({"extra": {}}, "Delivered", 7),
+        ({"extra": {"Verified": True, "Unchecked": True}}, "Delivered", 7),
+        ({"extra": {}, "configured": None}, "OlderAgent", 7),
+        ({"extra": {}, "confirms": False}, "Written", 21),
+        ({"extra": {"PortClosed": True}, "confirms": False}, "PortClosed", 21),
+    ],
+)
+async def test_an_unverified_holder_is_named_and_gets_time_after_the_withdrawal(fleet, settings, reason, seconds):
+    await fleet.checked("db-1", "db", **settings)
+    await fleet.finish(host="shop-1")
+
+    assert await fleet.run_for(40) == 4 + seconds
+    assert names((await fleet.status())["Unverified"]) == [("host db-1", reason)]
+
+
+@pytest.mark.parametrize("cause", ["an operator", "a restore"])
+async def test_no_step_is_taken_on_hold(fleet, cause):
+    await fleet.finish(host="shop-1")
+    if cause == "a restore":
+        await restore(fleet, await save(fleet))
+    else:
+        read(await fleet.ask({"hold": ""}))
+
+    await fleet.run_for(100, step=20)
+
+    report = await fleet.status()
+    assert (report["Step"], report["OnHold"]) == ("rotate", True)
+    assert (await fleet.ask({"step": "withdraw", "force": ""})).status == 409
+    assert "on hold" in (await get(fleet.world, "/v1/status/ready")).text
+    await fleet.finish()
+    assert await fleet.run_for(10)
+
+
+async def test_force_is_not_stored(fleet):
+    await fleet.checked("db-1", "db")
+    fleet.web.obstacle = "CommandFailed"
+    await fleet.finish("force", host="shop-1")
+    await fleet.run_for(4)
+    assert read(await fleet.ask({"force": "", "step": "withdraw"}))["Step"] == "shorten"
+
+    await fleet.run_for(100, step=20)
+
+    report = await fleet.status()
+    assert (report["Step"], names(report["Blockers"])) == ("shorten", [("host web-1", "CommandFailed")])
+
+
+async def test_a_delivery_counts_until_the_bundle_changes(fleet):
+    await add_file_partner(fleet)
+    first = await fleet.finish(host="shop-1", delivered="eu.example", settle="0s")
+    assert (first["Undelivered"], str(first["Warnings"]).count("confirm nothing")) == (["eu.example"], 1)
+
+    await fleet.finish(delivered="eu.example")
+    await fleet.run_for(60, step=5)
+
+    report = await fleet.status()
+    assert (report["Step"], report["Undelivered"]) == ("withdraw", ["eu.example"])
+    assert (await fleet.finish(delivered="eu.example"))["RootIDs"] == []
+
+
+@pytest.mark.parametrize(("ago", "left"), [(10, 20), (30, None)])
+async def test_the_time_for_a_deleted_host_counts_from_its_deletion(fleet, ago, left):
+    await fleet.world.fetch("DELETE", f"/v1/acl/host/{(await fleet.checked('old-1')).id}", HEADERS)
+    await fleet.pass_time(ago)
+
+    assert waits(await fleet.finish(host="shop-1")).get("Deletion") == left
+
+
+async def test_a_reader_of_the_bundle_cannot_delay_force(fleet):
+    read(await get(fleet.world, "/.well-known/spiffe-bundle", ""))
+    assert waits(await fleet.finish(host="shop-1"))["Readers"] == 75
+
+    for _ in range(3):
+        await fleet.pass_time(1)
+        report = read(await fleet.ask({"force": "", "step": "withdraw"}))
+
+    assert report["RootIDs"] == []
+
+
+async def test_the_audit_names_each_decision(fleet):
+    await fleet.stop(fleet.web)
+    await fleet.finish(host="shop-1")
+    await fleet.ask({"hold": ""})
+    await fleet.dismiss(name="web-1")
+
+    text = (await get(fleet.world, "/v1/operator/audit", MASTER)).text
+
+    assert all(words in text for words in ("revoked host", "put the revocation on hold", "dismissed host web-1"))
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "settle=1s",
+        "skip-away",
+        "finish&hold",
+        "hold&step=shorten",
+        *(f"finish&settle={value}" for value in ("", "2h", "-1s", "x")),
+    ],
+)
+async def test_contradictory_orders_change_nothing(fleet, query):
+    answer = await put(fleet.world, f"/v1/connect/ca/revoke?host=shop-1&{query}")
+
+    assert (answer.status, (await get(fleet.world, "/v1/connect/ca/revocation")).status) == (400, 404)
+
+
+async def test_orders_and_dismissals_need_level_5():
+    async with led_fleet(dev=False, releases={"n3": Release("0.4.0", 4)}) as fleet:
+        await fleet.checked("shop-1")
+
+        answers = await fleet.ask({"finish": "", "host": "shop-1"}), await fleet.dismiss(name="shop-1")
+
+        assert [(answer.status, "level 5" in answer.text) for answer in answers] == [(409, True)] * 2
+        assert "Blockers" not in read(await fleet.ask({"host": "shop-1"}))
