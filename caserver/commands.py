@@ -73,6 +73,8 @@ ROWS = (
     Row("invite", "acl join-token create", "hosts"),
     *_family("hosts", "acl host", "hosts", "list update delete prune"),
     Row("hosts read", "", "hosts"),
+    Row("holders", "", "ca.holder_commands", is_listing=True),
+    Row("holders dismiss", "", "ca.holder_commands"),
     Row("barred", "", "bars", is_listing=True),
     Row("barred add", "", "bars"),
     Row("readmit", "", "bars"),

@@ -111,11 +111,12 @@ class API:
         query: Mapping[str, str] | None = None,
         body: bytes | BinaryIO | None = None,
         into: BinaryIO | None = None,
+        idempotency_key: str = "",
     ) -> Answer:
         """Send one request; CommandFailed with ``failure`` in front if it does not succeed."""
         merged = {**self.query, **(self._stale if method == "GET" else {}), **(query or {})}
         try:
-            return self.client.call(method, path, query=merged, body=body, into=into)
+            return self.client.call(method, path, query=merged, body=body, into=into, idempotency_key=idempotency_key)
         except ClientError as exc:
             raise CallFailed(described(exc, failure), self) from exc
 

@@ -60,7 +60,7 @@ CODES = {
     ),
     "RevocationUnfinished": Code(
         "A [revocation](roots.md#revocation) has begun, but the old roots are still trusted. So the stolen leaves "
-        "still work.",
+        "still work. From cluster level 5 on, the leader finishes it, and `status` shows what it waits for.",
         "run the command in the reason, unless it is still running",
     ),
     "RootDistrusted": Code(

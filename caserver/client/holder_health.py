@@ -2,25 +2,56 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from math import ceil
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from caserver.common.text.quoting import first_few
 from caserver.pki.checks import Check
 
+if TYPE_CHECKING:
+    from email.message import Message
+
+FINISHING_LEVEL = 5  # from this cluster level on, the leader finishes a revocation, and stores skips and dismissals
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
 AGENT_PAUSE = 5.0  # seconds that a workload agent waits between two reloads; its own module loads slowly
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
 _PARTNERS_NAMED = 10
+_NAMED = 3  # holders in a line about many
 _IN_SECONDS = 180  # longer durations are shown in minutes
+_STEPS = {
+    "rotate": "step 1 of 3, holders get new leaves",
+    "shorten": "step 2 of 3, holders get shorter chains",
+    "withdraw": "step 3 of 3, holders drop the old roots",
+}
 _SEE = "see: caserver connect ca leaves -root=former"
+
+
+def level_of(headers: Message) -> int:
+    """Return the cluster level in the headers of the roots; 0 if the server is too old to tell."""
+    level = headers.get("X-Caserver-Level", "")
+    return int(level) if level.isdecimal() else 0
+
+
+def vanished_text(count: int) -> str:
+    """Count the holders on ephemeral machines that are away."""
+    return "1 holder on a vanished machine" if count == 1 else f"{count} holders on vanished machines"
+
+
+def names_of(group: Any) -> str:
+    """Name the first holders of a member with ``Total``, ``Vanished`` and ``Named`` in one line."""
+    names = [f"{holder['Service']} on {holder['Holder']} ({holder['Reason']})" for holder in group["Named"][:_NAMED]]
+    more = group["Total"] - group["Vanished"] - len(names)
+    names += [f"{more} more"] if more else []
+    names += [vanished_text(group["Vanished"])] if group["Vanished"] else []
+    return ", ".join(names + (["unknown holders"] if group.get("Unknown") else []))
 
 
 def check_holders(found: Any, now: datetime) -> list[Check]:
     """Name each holder that fails or would break. If there is none, count the others."""
     reported = [each for each in found["Holders"] if each["IsFailing"] or each["IsAtRisk"]]
-    others = [each for each in found["Holders"] if each["Risk"] and each not in reported]
+    others = [each for each in found["Holders"] if _may_break(each) and each not in reported]
     checks = [_check_holder(each, now) for each in (*reported, *others[:_UNREPORTED_NAMED])]
     if more := found["Failing"] - sum(each["IsFailing"] for each in reported):
         remedy = "see: caserver acl host list, or caserver connect ca leaves -search=SERVICE"
@@ -28,13 +59,45 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
         is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
         checks += [Check("holders", f"{more} more are behind", _SEE, is_warning=True)] if is_stuck else []
-    checks += check_unattended(found)
+    checks += [*check_unattended(found), *_check_vanished(found), *_check_closed_ports(found)]
     if found["Unknown"]:
         remedy = f"check those services with doctor -tls; {_SEE}"
         checks.append(
             Check("holders", f"it is unknown who needs an old root: {found['Unknown']}", remedy, is_warning=True)
         )
-    return checks or [Check("holders", holder_counts(found) + (f", {more} still moving" if more else ""))]
+    if not checks:
+        checks = [Check("holders", holder_counts(found) + (f", {more} still moving" if more else ""))]
+    return checks + _check_unverified(found)
+
+
+def _may_break(holder: Any) -> bool:
+    return bool(holder["Risk"]) and not holder.get("IsVanished")
+
+
+def _check_vanished(found: Any) -> list[Check]:
+    if not (count := found.get("Away", {}).get("Vanished")):
+        return []
+    text = (
+        f"{vanished_text(count)}: such a machine is ephemeral and out of contact, but has not said that it shuts down"
+    )
+    remedy = "this ends when the leaves expire; if the machines no longer run: caserver holders dismiss -vanished"
+    return [Check("holders", text, remedy, is_warning=True)]
+
+
+def _check_closed_ports(found: Any) -> list[Check]:
+    """Warn of checked programs that do not listen. They block no change, so a wrong address would stay unnoticed."""
+    closed = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == "PortClosed"]
+    if not closed:
+        return []
+    names = first_few([f"{holder['Service']} on {holder['Holder']}" for holder in closed])
+    return [Check("holders", f"{names}: {closed[0]['Problem']}", closed[0]["Remedy"], is_warning=True)]
+
+
+def _check_unverified(found: Any) -> list[Check]:
+    """Name the holders whose programs may have other roots than their files. That is usual, and no warning."""
+    if not found.get("Unverified", {}).get("Total"):
+        return []
+    return [Check("unverified", f"nobody has seen which roots these programs use: {names_of(found['Unverified'])}")]
 
 
 def holder_counts(found: Any) -> str:
@@ -84,7 +147,8 @@ def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:
     """
     waits = found["Revocation"]
     step = (pause if found["Confirmed"] or found["Moving"] else 0) + (0 if waits["IsConfirmed"] else settle)
-    seconds: int = ceil(waits["FirstStepSeconds"] + 2 * step + waits["PartnerSeconds"])
+    last = settle if found.get("Unverified", {}).get("Total") else 0
+    seconds: int = ceil(waits["FirstStepSeconds"] + 2 * step + last + waits["PartnerSeconds"])
     return seconds
 
 
@@ -101,14 +165,76 @@ def check_revocation(found: Any, *, settle: float, pause: float) -> Check:
     parts.append(f"up to {seconds - waits['FirstStepSeconds'] - waits['PartnerSeconds']} s for reloads")
     parts += [f"{waits['PartnerSeconds']} s until partners confirm"] if waits["PartnerSeconds"] else []
     text = f"revoke would take about {_duration(seconds)}: {', '.join(parts)}"
-    text += f"; it also waits for your new files at {', '.join(waits['FilePartners'])}" if waits["FilePartners"] else ""
-    text += "; it also waits for the holders above" if found["Failing"] or found["AtRisk"] else ""
-    if found["Unable"] > len(found.get("UnablePartners", ())):
-        text += "; it also waits until you renew any leaf that was fetched by hand"
+    text += "".join(f"; it also waits {cause}" for cause in _further_waits(found))
     if not waits["BetterLimit"]:
         return Check("revocation", text)
     remedy = f"raise the signing limit: caserver connect ca update CSRMaxPerSecond={waits['BetterLimit']}"
     return Check("revocation", text, remedy, is_warning=True)
+
+
+def _further_waits(found: Any) -> Iterator[str]:
+    if files := found["Revocation"]["FilePartners"]:
+        yield f"for your new files at {', '.join(files)}"
+    if blockers := found.get("Blockers"):
+        if blockers["Total"] or blockers["Unknown"]:
+            yield "for the holders above"
+        if blockers["Unsure"]:
+            yield f"for any holder that turns out to be away (the presence of {blockers['Unsure']} is not known yet)"
+        return
+    if found["Failing"] or found["AtRisk"]:
+        yield "for the holders above"
+    if found["Unable"] > len(found.get("UnablePartners", ())):
+        yield "until you renew any leaf that was fetched by hand"
+
+
+def check_blockers(found: Any, level: int) -> list[Check]:
+    """Warn if a revocation that began now would not finish. Vanished machines alone have their own warning."""
+    blockers = found.get("Blockers")
+    if not (blockers and found["Revocation"]) or (
+        blockers["Total"] == blockers["Vanished"] and not blockers["Unknown"]
+    ):
+        return []
+    remedy = "repair or start these holders; for the remedies, run: caserver holders"
+    if not blockers["Total"]:
+        remedy = f"only revoke -force gets past them; {blockers['Unknown']}"
+    elif level >= FINISHING_LEVEL and _are_all_skippable(blockers):
+        remedy = "start these holders, or dismiss those that no longer run; revoke -skip-away gets past them. See: caserver holders"
+    text = f"revoke would not finish now, because it would wait for {names_of(blockers)}"
+    return [Check("revocation", text, remedy, is_warning=True)]
+
+
+def _are_all_skippable(blockers: Any) -> bool:
+    return blockers["Total"] == blockers["Skippable"] and not blockers["Unknown"]
+
+
+def revocation_remedy(revocation: Any) -> str:
+    """Say what an unfinished revocation needs that the leader finishes: the answer of ``/v1/connect/ca/revocation``."""
+    blockers = revocation["Blockers"]
+    again = "caserver connect ca revoke -continue"
+    if revocation["OnHold"]:
+        return f"to end the hold, run: {again}"
+    if revocation["Fault"]:
+        return f"the leader tries its step again by itself; repair the cause: {revocation['Fault']}"
+    if files := revocation["Undelivered"]:
+        flags = " ".join(f"-delivered={name}" for name in files)
+        return f"give these partners the output of `caserver connect ca partner export`, then run: {again} {flags}"
+    if not (blockers["Total"] or blockers["Unknown"]):
+        return "wait; the leader finishes the revocation by itself"
+    if _are_all_skippable(blockers):
+        return f"start the holders that are away, and the leader goes on by itself; or skip them: {again} -skip-away"
+    return "repair the holders that block, and the leader goes on by itself; see: caserver holders"
+
+
+def revocation_facts(revocation: Any) -> Iterator[tuple[str, str]]:
+    """Yield a title and a text for the step, the timers and the blockers of an unfinished revocation."""
+    driver = "the leader finishes it" if revocation["Finishes"] else "needs a running command"
+    yield "Revocation", f"{_STEPS[revocation['Step']]}; {'on hold' if revocation['OnHold'] else driver}"
+    if timers := [f"{_duration(timer['Seconds'])}: {timer['Text']}" for timer in revocation["Waits"]]:
+        yield "Waits", "; ".join(timers)
+    files = [f"the file for the partner {name}" for name in revocation["Undelivered"]]
+    if names := ", ".join(filter(None, [names_of(revocation["Blockers"]), *files])):
+        total = revocation["Blockers"]["Total"] + len(files)
+        yield "Blocked by", f"{total} holders: {names}" if total > 1 else names
 
 
 def _duration(seconds: int) -> str:

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from caserver.cli import progress
 from caserver.cli.api import API, api_flags, described
+from caserver.cli.ca.blockers import Retry, rotation_blockers, same_line
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.consent import CONSENT, Waiting, consent_query
-from caserver.cli.ca.follow import follow, holders_of, is_done
+from caserver.cli.ca.follow import SKIP_AWAY, holders_of, is_done, require_presence, require_wait, wait_for_holders
 from caserver.cli.ca.holders import with_short_ids
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.output import as_json, complain, emit, escaped, format_flag, say, say_now, table, warning
+from caserver.cli.results import narrate
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
@@ -115,16 +116,19 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    if not parsed.switch(_WAIT.name) or parsed.switch(DRY_RUN.name):
+    require_wait(parsed)
+    if parsed.switch(DRY_RUN.name):
+        return _plan_rotation(parsed, environ)
+    if not parsed.switch(_WAIT.name):
         return _change(parsed, environ, "rotate", _ROTATED)
-    read, is_json = partial(holders_of, API(parsed, environ)), parsed.text("format") == "json"
-    read()  # a server or token that cannot follow the rotation must not begin it
+    api = API(parsed, environ)
+    before = holders_of(api)  # a server or token that cannot follow the rotation must not begin it
+    require_presence(parsed, before)
     notes: list[str] = []
-    if code := _report(parsed, _send(parsed, environ, "rotate"), _ROTATED, dry_run=False, later=notes):
+    if code := _report(parsed, _send(parsed, environ, "rotate", api=api), _ROTATED, dry_run=False, later=notes):
         return code
     try:
-        with progress.shown_on(sys.stderr if is_json else sys.stdout):
-            return 0 if is_done(follow(read, complain if is_json else say_now)) else 1
+        return 0 if is_done(wait_for_holders(parsed, api, before), skips_away=parsed.switch(SKIP_AWAY.name)) else 1
     except KeyboardInterrupt:
         if not is_released():
             complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
@@ -132,6 +136,20 @@ def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> int:
     finally:
         if notes:
             say("\n".join(["", *notes]))
+
+
+def _plan_rotation(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    api = API(parsed, environ)
+    if code := _report(parsed, _send(parsed, environ, "rotate", api=api), _ROTATED, dry_run=True):
+        return code
+    holders = {}
+    with suppress(CommandFailed):  # the plan also works with servers that know no holders
+        holders = escaped(holders_of(api))
+    require_presence(parsed, holders)
+    retry = Retry(same_line("connect ca rotate", parsed))
+    if paragraphs := rotation_blockers(holders, retry, skips_away=parsed.switch(SKIP_AWAY.name)):
+        narrate(parsed, "\n" + "\n\n".join(paragraphs))
+    return 0
 
 
 def _distrust(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -189,7 +207,9 @@ def _change(parsed: Parsed, environ: Mapping[str, str], verb: str, done: str, bo
     return _report(parsed, _send(parsed, environ, verb, body), done, dry_run=parsed.switch(DRY_RUN.name))
 
 
-def _send(parsed: Parsed, environ: Mapping[str, str], verb: str, body: bytes | None = None) -> Answer:
+def _send(
+    parsed: Parsed, environ: Mapping[str, str], verb: str, body: bytes | None = None, api: API | None = None
+) -> Answer:
     query = consent_query(parsed) | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
     if parsed.switch(_FORCE_FLAG.name):
         query["without-cross-signing"] = "true"
@@ -198,7 +218,7 @@ def _send(parsed: Parsed, environ: Mapping[str, str], verb: str, body: bytes | N
     if parsed.arguments:
         query["root"] = parsed.arguments[0]
     waiting = Waiting(parsed)
-    api = API(parsed, environ, read_timeout=waiting.read_timeout)
+    api = api or API(parsed, environ, read_timeout=waiting.read_timeout)
     with waiting.notice():
         return api.call("Error changing the CA", "PUT", f"/v1/connect/ca/{verb}", query=query, body=body)
 
@@ -424,7 +444,7 @@ COMMANDS = (
         description="Replace the root CA by a new root with the same settings. Services keep working, and get new leaves. "
         "If you supplied the root, or use your company's root, the new root is a generated, self-signed root. With Vault, the new default issuer at RootPKIPath becomes the root.",
         example="caserver rotate -dry-run",
-        flags=api_flags(DRY_RUN, _WAIT, _FORCE_FLAG, _FORMAT),
+        flags=api_flags(DRY_RUN, _WAIT, SKIP_AWAY, _FORCE_FLAG, _FORMAT),
         run=_rotate,
     ),
     Command(

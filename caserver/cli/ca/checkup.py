@@ -9,9 +9,9 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from caserver.cli.api import API
-from caserver.cli.ca.holders import SETTLE
+from caserver.cli.ca.holders import SETTLE, status_of
 from caserver.cli.ca.issuer_check import check_issuer
-from caserver.cli.ca.notices import check_inherited_tokens, health_document
+from caserver.cli.ca.notices import check_inherited_tokens, health_document, unfinished_revocation
 from caserver.cli.colour import Colour, paint
 from caserver.cli.first_root import NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.flags import CommandFailed
@@ -19,9 +19,18 @@ from caserver.cli.output import server_now
 from caserver.cli.style import is_released
 from caserver.cli.upgrade import NoLevels, read_upgrade
 from caserver.cli.waiting import local_time
-from caserver.client import UnexpectedResponse, ca_health
+from caserver.client import ca_health
 from caserver.client.algorithm_health import check_bundle_form, check_key_exchange, check_signatures
-from caserver.client.holder_health import AGENT_PAUSE, check_holders, check_revocation, holder_counts, is_anyone_behind
+from caserver.client.holder_health import (
+    AGENT_PAUSE,
+    check_blockers,
+    check_holders,
+    check_revocation,
+    holder_counts,
+    is_anyone_behind,
+    level_of,
+    revocation_remedy,
+)
 from caserver.client.refusals import is_unknown_token
 from caserver.pki.checks import Check, check_clock, check_service_names
 from caserver.pki.post_quantum.parameters import MLDSA
@@ -31,6 +40,7 @@ if TYPE_CHECKING:
 
 _PAGE, _SERVICES_MAX = 1000, 10_000  # names that are checked; the server sorts all services for each page
 _P224 = 224  # as PrivateKeyBits
+_REVOKING = "RevocationUnfinished"
 _REPORTS = "the reports of workload agents"
 _REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
 _ALL_CONFIRMED = (
@@ -41,11 +51,6 @@ _END_OLD_ROOTS = (
 )
 ALGORITHMS = "/v1/connect/ca/algorithms"
 TOO_OLD, NO_ACL_READ = "a server runs release 0.3.0 or older", "the token lacks acl:read"
-
-
-def status_of(failure: CommandFailed) -> int:
-    """Return the HTTP status of a failed request; 0 if no server has answered."""
-    return failure.__cause__.status if isinstance(failure.__cause__, UnexpectedResponse) else 0
 
 
 def label(check: Check) -> str:
@@ -71,6 +76,7 @@ class Checkup:
         self.settings: Any = {}  # of the server that answers
         self.hosts: Any = {}
         self.holders: Any = {}
+        self.revocation: Any = {}  # while one is unfinished
         self.refusal: Check | None = None  # why almost nothing could be checked
         self.unread: dict[str, str] = {}  # subject -> why it could not be checked
 
@@ -155,13 +161,15 @@ class Checkup:
         if unchecked and all(each["Healthy"] for each in self.health["Servers"]):  # otherwise a check names the server
             self.unread["some HTTPS certificates"] = f"no answer from {unchecked}"
         known = self.health.get("Degraded", [])  # by the leader; it alone watches the provider
+        if is_led and any(problem["Code"] == _REVOKING for problem in (*known, *problems)):
+            self.revocation = unfinished_revocation(api)
         covered = {"ServerUnreachable", *ca_health.NAMED_FOR_OPERATORS.intersection(each["Code"] for each in known)}
         problems = [each for each in problems if each not in known and each["Code"] not in covered]
         return [
             *ca_health.check_servers(self.health),
             *([ca_health.check_releases(self.upgrade)] if self.upgrade else ()),
-            *(ca_health.check_problems("CA", known) if is_led else ()),
-            *ca_health.check_problems("this server", problems),
+            *(self._check_problems("CA", known) if is_led else ()),
+            *self._check_problems("this server", problems),
             *ca_health.check_expiry(self.forecast),
             *ca_health.check_secret(self._optional("/v1/operator/keyring", stale="")),
             *check_service_names(self._services()),
@@ -172,6 +180,14 @@ class Checkup:
             *(ca_health.check_cleanups(self._cleanups(), known) if is_led else ()),
             *(self._check_holders(query) if self.roots.json()["Roots"] else ()),
         ]
+
+    def _check_problems(self, name: str, problems: list[Any]) -> list[Check]:
+        """Check the ``Degraded`` of an answer. If the leader finishes a revocation, its remedy depends on what blocks it."""
+        checks = ca_health.check_problems(name, problems)
+        for place, problem in enumerate(problems):
+            if problem["Code"] == _REVOKING and self.revocation.get("Finishes"):
+                checks[place] = checks[place]._replace(remedy=revocation_remedy(self.revocation))
+        return checks
 
     def _check_refused(self, failure: CommandFailed, problems: list[Any]) -> list[Check]:
         """Return why the cluster could not be checked, and the ``problems`` that need no token."""
@@ -192,7 +208,12 @@ class Checkup:
             return [] if is_old else [Check("holders", f"not checked: {exc}", "try again", is_warning=True)]
         if any(0 < (each["MaxLevel"] or 0) < _REPORTS_LEVEL for each in self.upgrade.get("Servers", ())):
             self.unread[_REPORTS] = TOO_OLD
-        return [*check_holders(found, self.now), check_revocation(found, settle=SETTLE, pause=AGENT_PAUSE)]
+        blockers = check_blockers(found, level_of(self.roots.headers))
+        return [
+            *check_holders(found, self.now),
+            *blockers,
+            check_revocation(found, settle=SETTLE, pause=AGENT_PAUSE),
+        ]
 
     def _check_hosts(self) -> list[Check]:
         """Check the hosts; nothing without ACLs or acl:read, or on a server of a former release."""

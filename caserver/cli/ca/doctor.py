@@ -254,8 +254,8 @@ COMMANDS = (
     Command(
         words="doctor",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, the command checks "
-        "the whole CA: servers, provider, chains, clocks, expiry, and the reports of the workload agents. It also says how "
-        "long a revocation would take. In a new cluster, `caserver doctor` waits up to 30 s for the first election.\n\n"
+        "the whole CA: servers, provider, chains, clocks, expiry, and the reports of the workload agents. It also says whether "
+        "a revocation would finish now, and how long it would take. In a new cluster, `caserver doctor` waits up to 30 s for the first election.\n\n"
         "The exit code is 1 if a check fails. Missing ACLs, HTTPS, backups or servers are only warnings, and a warning does "
         "not change the exit code.",
         example="caserver doctor -tls=payments.internal:8443",

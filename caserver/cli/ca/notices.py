@@ -43,6 +43,15 @@ def health_document(api: API, path: str, **query: str) -> Any:
         raise
 
 
+def unfinished_revocation(api: API) -> Any:
+    """Return the unfinished revocation; an empty answer if there is none, or if the cluster cannot show it."""
+    with suppress(CommandFailed):
+        found = api.get("", "/v1/connect/ca/revocation")
+        if found.get("RootIDs"):
+            return found
+    return {}
+
+
 def problems_of_leader(api: API) -> list[str]:
     """Return the problems that the leader knows, such as a key or a provider that does not sign."""
     health: Any = {}

@@ -12,7 +12,7 @@ from typing import Any
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
-from caserver.cli.ca.notices import problems_of_leader
+from caserver.cli.ca.notices import problems_of_leader, unfinished_revocation
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.garbage import collect_as_usual
@@ -34,6 +34,7 @@ from caserver.cli.streams import flush, write
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, UnexpectedResponse
+from caserver.client.holder_health import revocation_facts
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.times import format_time
 
@@ -59,9 +60,15 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> int:
         emit(as_json(verdict.document()) if is_json else verdict.text())
         return EXIT_CODES[verdict.word]
     answer = api.call(_FAILURE, "GET", _STATUS, query={"stale": ""})  # it must work without a leader, too
-    show(parsed, answer.json(), lambda found: status_text(found, server_now(answer.headers)))
+    show(parsed, answer.json(), lambda _: _page(api, answer))
     warn(problems_of_leader(api) if answer.json().get("Leader") else [])
     return 0
+
+
+def _page(api: API, answer: Answer) -> str:
+    document = escaped(answer.json())
+    revocation = unfinished_revocation(api) if document.get("Revoking") and document["Leader"] else {}
+    return status_text(document, server_now(answer.headers), escaped(revocation))
 
 
 def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) -> None:
@@ -87,7 +94,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
             continue
         index, is_lost = answer.headers["X-Consul-Index"], False
         if is_released():
-            shown = _show_released(answer, shown, as_json=as_json)
+            shown = _show_released(api, answer, shown, as_json=as_json)
         flush()
 
 
@@ -105,13 +112,13 @@ def _show_verdict(api: API, answer: Answer, shown: str, *, as_json: bool) -> str
     return line
 
 
-def _show_released(answer: Answer, shown: str, *, as_json: bool) -> str:
+def _show_released(api: API, answer: Answer, shown: str, *, as_json: bool) -> str:
     document = answer.json()
     if as_json:
         emit(json.dumps(document))
         return shown
     if sys.stdout.isatty():
-        return _redraw(shown, status_text(escaped(document), server_now(answer.headers)))
+        return _redraw(shown, _page(api, answer))
     if (line := status_line(escaped(document))) != shown:
         say(_timed(line, answer))
     return line
@@ -161,7 +168,7 @@ def status_line(document: Any) -> str:
     return "; ".join(parts)
 
 
-def status_text(document: Any, now: datetime | None) -> str:
+def status_text(document: Any, now: datetime | None, revocation: Any = None) -> str:
     """Return the status as a page."""
     truncated = "; older leaves are not in the ledger any more" if document["Truncated"] else ""
     lines = [
@@ -176,7 +183,9 @@ def status_text(document: Any, now: datetime | None) -> str:
         lines.append(f"Intermediate  {left(ends, now)} left")
     if document.get("CSRWaits"):
         lines.append("CSR           waits for: caserver connect ca install-chain FILE")
-    if document.get("Revoking"):
+    if revocation and revocation["Finishes"]:
+        lines += [f"{title:14}{text}" for title, text in revocation_facts(revocation)]
+    elif document.get("Revoking"):
         lines.append("Revocation    is unfinished; unless it is running, run: caserver connect ca revoke -continue")
     rows = [["Root", "Active", "Issuer", "Left", "Live leaves"]]
     for root in document["Roots"]:

@@ -13,14 +13,15 @@ from http import HTTPStatus
 from typing import Any
 
 from caserver.cli.api import API
-from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label, status_of
-from caserver.cli.ca.holders import awaited
+from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label
+from caserver.cli.ca.holders import awaited, status_of
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import CommandFailed
 from caserver.cli.lists import relative
 from caserver.cli.output import counted, left, with_short_remedies
 from caserver.cli.progress import size_of
 from caserver.cli.style import respelled
+from caserver.client.holder_health import revocation_facts
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
 from caserver.pki.checks import Check, as_documents
@@ -90,6 +91,7 @@ class Verdict:
             "Checks": with_short_remedies(as_documents(self._findings)),
             "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in self._unread.items()],
             "Next": respelled(self._next(), sys.stdout),
+            **({"Revocation": with_short_remedies(self._seen.revocation)} if self._seen.revocation else {}),
             **with_short_remedies(self._status),
         }
 
@@ -130,7 +132,9 @@ class Verdict:
         names = [each["TrustDomain"] for each in self._partners.get("Partners", ())]
         yield "Partners", first_few(names, _NAMED) or ("none" if self._partners else "unknown")
         yield "Backups", self._backups()
-        if status.get("Revoking"):
+        if seen.revocation:
+            yield from revocation_facts(seen.revocation)
+        elif status.get("Revoking"):
             yield "Revocation", "unfinished: services may still accept the stolen leaves"
         elif status["Rotation"]:
             yield "Rotation", self._rotation()
@@ -170,8 +174,9 @@ class Verdict:
     def _hosts(self) -> str:
         if not (hosts := self._seen.hosts):
             return "unknown"
+        absent = ("Away", "Vanished", "Gone") if "Away" in hosts else ("Silent",)
         parts = [f"{hosts['Joined']} joined" if hosts["Joined"] else "none has joined yet"]
-        parts += [f"{hosts[each]} {each.lower()}" for each in ("Failing", "Silent") if hosts.get(each)]
+        parts += [f"{hosts[each]} {each.lower()}" for each in ("Failing", *absent) if hosts.get(each)]
         parts += [counted(hosts["JoinTokens"], "open invitation")] if hosts.get("JoinTokens") else []
         return "; ".join(parts)
 

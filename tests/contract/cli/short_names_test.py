@@ -319,16 +319,16 @@ WHOLE = "db310000-0000-4000-8000-000000000000"
 def test_revoke_finds_the_host_that_it_has_deleted(capsys: Capture, stolen: str, given: str, sent: str) -> None:
     latest = {"Stolen": ["all roots", stolen], "Warnings": []}
 
-    _, requests = answered(capsys, f"revoke -host={given} -dry-run -format=json", [], latest, latest)
+    _, requests = answered(capsys, f"revoke -host={given} -dry-run -format=json", [], latest, {}, latest)
 
     assert requests[1] == "PUT /v1/connect/ca/revoke?plan=true"
-    assert f"host={sent}&" in requests[2]
+    assert f"host={sent}&" in requests[-1]
 
 
 def test_a_revocation_that_a_full_disk_stops_says_that_it_is_unfinished(capsys: Capture) -> None:
     report = {"RootIDs": ["aa"], "Steps": ["Delete host web-1."], "Unknown": "", "Warnings": []}
     with Path("/dev/full").open("w") as full, redirect_stdout(full), scripted_server() as server:
-        server.answers_in_turn(json.dumps(report))
+        server.answers_in_turn("{}", json.dumps(report))
         assert main(["revoke", "-host=web-1", f"-http-addr={server.address}"], {}) == 1
 
     err = capsys.readouterr().err
@@ -339,9 +339,9 @@ def test_a_revocation_that_a_full_disk_stops_says_that_it_is_unfinished(capsys: 
 def test_revoke_prefers_the_name_of_a_host_to_the_id_of_another_one(capsys: Capture) -> None:
     hosts = [host("1", "DB310000"), host("db31", "web")]
 
-    _, requests = answered(capsys, "revoke -host=db310000 -dry-run -format=json", hosts, {"Warnings": []})
+    _, requests = answered(capsys, "revoke -host=db310000 -dry-run -format=json", hosts, {}, {"Warnings": []})
 
-    assert "host=db310000&" in requests[1]
+    assert "host=db310000&" in requests[-1]
 
 
 async def test_review_translates_its_headings_but_not_the_text_of_users(capsys: Capture) -> None:

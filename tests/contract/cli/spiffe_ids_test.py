@@ -45,6 +45,7 @@ def requests(server, command, service):
     """Run a command, and return what it asks apart from the roots."""
     server.asked.clear()
     server.first[:] = [(json.dumps({"TrustDomain": "us.test"}), 200)] if ":/" in service else []
+    server.first += [("{}", 200)] if "revoke" in command else []  # for the cluster level
     assert main(command.format(service).split(), {"CONSUL_HTTP_ADDR": server.address}) == 1
     return [(each.target, each.body) for each in server.asked if each.target != "/v1/connect/ca/roots"]
 

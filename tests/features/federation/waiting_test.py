@@ -42,7 +42,7 @@ async def test_a_rotation_names_the_partner_that_it_waits_for_and_that_cannot_re
     with short_names():
         await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause))
 
-    assert "1 confirmed, 1 unable to report (partner eu.example).\n" in us.told[-1]
+    assert "1 delivered but not verified, 1 unable to report (partner eu.example).\n" in us.told[-1]
     assert "Ask the operator of each partner" in us.told[-1]
 
 
@@ -72,7 +72,9 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
     ]
     assert read(await us.ask({}))["UnablePartners"] == []
     await us.revoke({"delivered": "eu.example"})
-    assert "1 unable to report (partner eu.example).\n" in await run("revoke -continue -delivered=eu.example")
+    assert "1 unable to report (partner eu.example).\n" in await run(
+        "revoke -continue -settle=0s -delivered=eu.example"
+    )
 
 
 async def test_a_released_spelling_prints_no_further_line_for_the_file_of_a_partner(us):

@@ -451,9 +451,9 @@ async def test_doctor_gives_the_earlier_one_of_two_agents_its_time(fleet):
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await fleet.pass_time(1)
 
-    (check,) = check_holders(await fleet.survey(), fleet.world.clock.now())
+    checks = check_holders(await fleet.survey(), fleet.world.clock.now())
 
-    assert check.remedy == ""
+    assert not any(check.remedy for check in checks)
 
 
 async def test_a_script_that_has_gone_silent_causes_no_warning(fleet):

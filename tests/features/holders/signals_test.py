@@ -68,6 +68,7 @@ async def checks(fleet):
             each.fails_at and (each.fails_at - now).total_seconds(),
         )
         for each in check_holders(await fleet.survey(), now)
+        if each.name == "holders"
     ]
 
 
@@ -346,7 +347,8 @@ async def test_doctor_foresees_the_time_of_a_revocation(fleet, other):
 
     assert (await fleet.revoke({"host": "web-1"}))["RootIDs"] == []
 
-    assert 0 <= foreseen - int(fleet.world.clock.monotonic() - began) <= SETTLE  # one wait may cover the next
+    spare = 2 if other == "does not exist" else 1  # one wait may cover the next, and the thief needs none at the end
+    assert 0 <= foreseen - int(fleet.world.clock.monotonic() - began) <= spare * SETTLE
     assert (found["Revocation"]["WaitsFor"], found["Unable"]) == (WAITS_FOR[other], int(other == "cannot report"))
 
 
@@ -361,11 +363,11 @@ async def test_doctor_counts_the_reloads_of_agents_that_still_move(fleet):
 
 
 @pytest.mark.parametrize("other", ["confirms", "cannot report"])
-async def test_doctor_says_that_a_revocation_waits_for_a_leaf_that_nothing_may_renew(fleet, other):
+async def test_without_presence_doctor_says_that_a_revocation_waits_for_a_leaf_that_nothing_may_renew(fleet, other):
     await fleet.agent("web-1")
     await add_other_host(fleet, other)
 
-    text = check_revocation(await fleet.survey(), settle=SETTLE, pause=5).result
+    text = check_revocation(await fleet.survey() | {"Blockers": None}, settle=SETTLE, pause=5).result
 
     assert text.endswith("; it also waits until you renew any leaf that was fetched by hand") == (other != "confirms")
 
@@ -387,7 +389,7 @@ async def test_doctor_advises_a_limit_that_makes_a_revocation_fast(fleet, run):
     )
     await run(command)
 
-    assert "OK revocation revoke would take about 44 s: 30 s for holders that cannot" in await run("connect ca doctor")
+    assert "OK revocation revoke would take about 51 s: 30 s for holders that cannot" in await run("connect ca doctor")
 
 
 async def test_doctor_names_a_partner_that_needs_a_file(fleet):

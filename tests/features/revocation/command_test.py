@@ -1,4 +1,4 @@
-"""``connect ca revoke``: flags, texts, exit codes and outages. ``revocation_test`` runs it against a server."""
+"""``connect ca revoke`` with older servers: flags, texts, exit codes and outages. ``watch_test`` has cluster level 5."""
 
 import io
 import json
@@ -37,6 +37,8 @@ BEHIND = {
 def server():
     with scripted_server() as found:
         found.answers(json.dumps(DONE))
+        found.computed["/v1/connect/ca/roots"] = lambda _: ("{}", 200)
+        found.headers["X-Caserver-Level"] = "4"
         yield found
 
 
@@ -45,7 +47,7 @@ def revoke(server, *flags):
 
 
 def queries(server):
-    return [each.target.partition("?")[2] for each in server.asked]
+    return [each.target.partition("?")[2] for each in server.asked if each.method == "PUT"]
 
 
 def failure(status):
@@ -71,6 +73,9 @@ def run(answers, asked):
         (["-host=a", "-service=b"], "exactly one"),
         (["-host=a", "-host=b"], "only once"),
         (["-all", "-continue"], "exactly one"),
+        (["-hold", "-host=a"], "does not go with -host"),
+        (["-hold", "-dry-run"], "does not go with -dry-run"),
+        (["-skip-away"], "exactly one"),
         (["-host="], "-host is empty"),
         (["-host=a", "-leave-root"], "needs -all"),
         (["-host=a", "-settle=soon"], '"soon" for -settle'),
@@ -80,6 +85,27 @@ def run(answers, asked):
 def test_wrong_flags_send_nothing(server, capsys, flags, fault):
     assert revoke(server, *flags) != 0
     assert (fault in capsys.readouterr().err, server.asked) == (True, [])
+
+
+@pytest.mark.parametrize("words", ["revoke -host=a -skip-away", "revoke -hold", "holders dismiss a"])
+def test_a_lower_level_is_refused_before_anything_changes(server, capsys, words):
+    assert main(words.split(), {"CONSUL_HTTP_ADDR": server.address}) == 1
+
+    assert "needs cluster level 5, but this cluster has level 4" in capsys.readouterr().err
+    assert queries(server) == []
+
+
+@pytest.mark.parametrize(
+    ("end", "last"),
+    [({"Unchecked": 1}, [3]), ({"Unverified": {"Total": 1}}, [3]), ({"Unverified": {"Total": 0}}, []), ({}, [])],
+)
+def test_unverified_programs_also_get_the_settle_time_after_the_withdrawal(end, last):
+    answers = iter([READY | {"Step": "withdraw"}, DONE | end])
+    pauses = []
+
+    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=3).finish({})
+
+    assert pauses == last
 
 
 def test_a_plan_is_one_request(server, capsys):
@@ -109,7 +135,7 @@ def test_a_pipe_gets_each_line_before_the_next_request(server):
 
     class Pipe(io.BytesIO):
         def write(self, data):
-            requests_so_far[bytes(data)] = len(server.asked)
+            requests_so_far[bytes(data)] = len(queries(server))
             return len(data)
 
     server.answers_in_turn(json.dumps(READY | {"Warnings": ["mind this"]}), json.dumps(READY))

@@ -30,7 +30,9 @@ async def shorten(fleet, seconds):
 
 
 async def doctor(fleet):
-    return [each.result for each in check_holders(await fleet.survey(), fleet.world.clock.now())]
+    return [
+        each.result for each in check_holders(await fleet.survey(), fleet.world.clock.now()) if each.name == "holders"
+    ]
 
 
 @pytest.mark.slow

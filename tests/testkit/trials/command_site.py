@@ -38,7 +38,7 @@ COMMANDS: Mapping[str, frozenset[str]] = {
     **dict.fromkeys(
         (
             *("version", "help backup", "completion bash", "connect ca get-config", "connect ca roots"),
-            *("config", "roots", "hosts", "services", "cluster", "partners", "policies", "auth-methods"),
+            *("config", "roots", "hosts", "holders", "services", "cluster", "partners", "policies", "auth-methods"),
             *("status", "doctor", "forecast", "upgrade", "reload", "rotate -dry-run"),
             *("cert web", "cert web -cert-out={new}.crt -key-out={new}.key", "sign web.csr"),
             *("invite -service=web", "jwt web -audience=shop", "restore -dry-run first.snap"),

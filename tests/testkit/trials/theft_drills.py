@@ -37,11 +37,11 @@ def stolen_key(site: Site) -> None:
 
 def stolen_host(site: Site) -> None:
     """A third host is stolen, with its key and its leaf."""
-    node, ((look, revoke), *_) = site.servers.followers()[0], commands_of(HOST)
+    node, ((revoke,), *_) = site.servers.followers()[0], commands_of(HOST)
     terminal = site.servers.on(node)
     _join(terminal, "shop-2")
     stolen = _stolen(site, terminal.home / "shop-2/out")
-    assert "shop-2" in terminal.type(look)
+    assert "shop-2" in terminal.run("caserver hosts")
     terminal.run(check := f"{DOCTOR} -cert=shop-2/out/cert.pem")
 
     _revoke(site, node, [revoke], NAME="shop-2")
@@ -107,7 +107,7 @@ def _stolen(site: Site, files: Path) -> Forgery:
 
 def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
     """Type a revocation on a follower, and kill the leader after the rotation."""
-    servers, terminal, (*_, force) = site.servers, site.servers.on(node), commands_of(HOST)
+    servers, terminal, (*_, skip_away) = site.servers, site.servers.on(node), commands_of(HOST)
     if servers.leader() is node:
         terminal.run(f"caserver cluster transfer-leader {servers.followers()[0].name}")
     leader, before = servers.leader(), _active_root(node)
@@ -115,7 +115,7 @@ def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
         typing = pool.submit(terminal.type, *commands, fails=None, within=2 * MOVED_WITHIN, **values)
         site.wait_for("the rotation", lambda: typing.done() or _active_root(node) != before)
         assert not typing.done(), typing.result()
-        assert "revoke -continue" in terminal.run(DOCTOR, fails=True)
+        assert "RevocationUnfinished" in terminal.run(DOCTOR, fails=True)
         servers.kill(leader)
         site.alerted("CaserverDegraded", code="RevocationUnfinished")
         servers.start(leader)
@@ -124,8 +124,9 @@ def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
     is_restored = node.get("/v1/connect/ca/roots").headers["x-caserver-restored"] != "0"
     if is_restored and UNKNOWN in printed:  # the ledger lacks leaves after the restores of other drills
         assert "Not finished" in printed, printed
-        printed = terminal.type(*force, within=MOVED_WITHIN)
+        printed = terminal.type("caserver revoke -continue -force", within=MOVED_WITHIN)
     assert "Revoked: " in printed, printed
+    assert "Revoked: " in terminal.type(*skip_away)  # too late, and harmless
 
 
 def _active_root(node: Node) -> str:

@@ -1,0 +1,121 @@
+"""``caserver holders``: list the holders that need attention, and dismiss those that no longer run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from caserver.cli.api import API, api_flags
+from caserver.cli.ca.blockers import unsure
+from caserver.cli.ca.follow import SKIP_AWAY, holders_of, is_done, require_presence, require_wait, wait_for_holders
+from caserver.cli.ca.holders import Report, cluster_level, counts, listed, named, require_level
+from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Subject, Takes, UsageError
+from caserver.cli.output import counted, format_flag, show, with_short_remedies
+from caserver.cli.results import conclude, show_data
+from caserver.client.holder_health import vanished_text
+from caserver.common.text.values import Kind
+
+_FAILURE = "Error dismissing the holder"
+_FORMAT = format_flag("text", "json")
+_NOBODY: Report = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks
+
+
+def _list(parsed: Parsed, environ: Mapping[str, str]) -> int:
+    require_wait(parsed)
+    api = API(parsed, environ)
+    report = holders_of(api, "This server does not know the holders; upgrade it to release 0.4.0 or later")
+    if not parsed.switch("wait"):
+        show(parsed, with_short_remedies(report), _list_text)
+        return 0
+    require_presence(parsed, report)
+    report = wait_for_holders(parsed, api)
+    conclude(parsed, with_short_remedies(report))
+    return 0 if is_done(report, skips_away=parsed.switch(SKIP_AWAY.name)) else 1
+
+
+def _list_text(report: Report) -> str:
+    away = report.get("Away", _NOBODY)
+    holders: dict[tuple[str, str], Report] = {}
+    for holder in (*report["Holders"], *report.get("CutOff", _NOBODY)["Named"], *away["Named"]):
+        holders.setdefault((holder["Service"], holder["Holder"]), holder)
+    totals = {"failing": report["Failing"], "behind": report["HoldersBehind"], "away": away["Total"]}
+    summary = ", ".join(f"{number} {state}" for state, number in totals.items() if number)
+    head = (
+        f"Holders that need attention: {summary}."
+        if summary
+        else "No holder is known to fail, or to be behind or away."
+    )
+    found = ["\n".join([head, *counts(report)])]
+    found += listed(list(holders.values()), max(totals.values()), "Holder", vanished=away["Vanished"])
+    found += named(_without(report.get("Unverified", _NOBODY), holders), "Holder that is not verified")
+    found += [f"It is unknown who else needs an old root: {report['Unknown']}."] if report["Unknown"] else []
+    if "Blockers" not in report:
+        return "\n\n".join([*found, "The servers know who is away when all of them run release 0.5.0."])
+    return "\n\n".join(found + unsure(report["Blockers"]))
+
+
+def _without(group: Report, shown: Mapping[tuple[str, str], Report]) -> Report:
+    """Return the holders of a group that the first table does not have."""
+    others = [holder for holder in group["Named"] if (holder["Service"], holder["Holder"]) not in shown]
+    unnamed = group["Total"] - group["Vanished"] - len(group["Named"])
+    return {"Total": len(others) + unnamed, "Vanished": 0, "Named": others}
+
+
+def _dismiss(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    if bool(parsed.arguments) == parsed.switch("vanished"):
+        raise UsageError("give either the NAME of a holder, as `caserver holders` shows it, or -vanished")
+    api = API(parsed, environ)
+    require_level(cluster_level(api, _FAILURE), "`caserver holders dismiss`")
+    is_plan = parsed.switch(DRY_RUN.name)
+    query = {"name": parsed.arguments[0]} if parsed.arguments else {"vanished": "true"}
+    query |= {"plan": "true"} if is_plan else {}
+    dismissed = api.call(_FAILURE, "PUT", "/v1/connect/ca/dismiss", query=query).json()
+    show_data(parsed, with_short_remedies(dismissed), partial(_dismissed_text, is_plan=is_plan))
+
+
+def _dismissed_text(dismissed: Report, *, is_plan: bool) -> str:
+    if not (total := dismissed["Total"]):
+        return "Nothing changes: no such holder is left to dismiss."
+    names = [f"{holder['Service']} on {holder['Holder']}" for holder in dismissed["Named"]]
+    more = total - dismissed["Vanished"] - len(names)
+    names += [vanished_text(dismissed["Vanished"])] if dismissed["Vanished"] else []
+    names += [f"and {more} more"] if more else []
+    verb = "Nothing has changed yet. This would dismiss" if is_plan else "Dismissed"
+    return "\n".join(
+        [
+            f"{verb} {counted(total, 'holder')}:",
+            *(f"  {name}" for name in names),
+            "No change waits for a dismissed holder, until it calls again. Its leaf and its access stay valid.",
+        ]
+    )
+
+
+COMMANDS = (
+    Command(
+        words="holders",
+        description="List the holders that are failing, behind, away or unverified. A holder is a host, pod "
+        "or other client that has a leaf; it counts once for each of its services. A holder is away while it is out of "
+        "contact with the servers. Its program may still run, so `revoke` and `rotate -wait` wait for it.",
+        flags=api_flags(
+            Flag("wait", "Wait like `caserver rotate -wait`, without a further rotation.", takes=Takes.NOTHING),
+            SKIP_AWAY,
+            _FORMAT,
+        ),
+        run=_list,
+    ),
+    Command(
+        words="holders dismiss",
+        description="Declare that a holder no longer runs. Then nothing waits for it or warns of it. A connected holder "
+        "cannot be dismissed, and a holder that calls again counts again. Its leaf stays valid; for a stolen holder, use "
+        "`caserver revoke`.",
+        example="caserver holders dismiss web-1",
+        arguments=Kind.TEXT,
+        flags=api_flags(
+            Flag("vanished", "Dismiss all ephemeral machines that are away.", takes=Takes.NOTHING), DRY_RUN, _FORMAT
+        ),
+        subject=Subject(
+            "NAME", "the name or ID of a host, or a holder as `caserver holders` shows it, in quotes", is_optional=True
+        ),
+        run=_dismiss,
+    ),
+)
