@@ -14,7 +14,8 @@ may gain the rights of the token. Each rule prevents one way to them:
 * **Requests of other origins are refused**, even with the secret. No answer has a CORS header, so a browser does not even send
   a foreign request with our header. Other pages can neither frame the page nor keep a handle of its window.
 * **Only the routes and parameters of the page are forwarded**, and none of the browser's headers but ``Idempotency-Key``. So a
-  session cannot get a leaf, a snapshot or a token. It can change the configuration of the CA if the token can.
+  session cannot get a leaf, a snapshot or a token. It can change the configuration of the CA if the token can, and read
+  the verdict of ``caserver status``.
 * **Another user can take the port after the command has ended**, or after an SSH tunnel has. That listener would get whatever an
   open page sends, such as the secrets in a new configuration. So the page keeps one request open, and stops for good when that
   request ends. It never asks for a token.
@@ -28,9 +29,11 @@ Root, and other programs of the same user, are out of scope: they can read the t
 
 from __future__ import annotations
 
+import asyncio
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import copy_context
 from functools import partial
 from hmac import compare_digest
 from http import HTTPStatus
@@ -38,6 +41,7 @@ from http import HTTPStatus
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from caserver.cli.flags import CommandFailed
 from caserver.client import Client, ClientError, UnexpectedResponse
 from caserver.common.environment import Clock, Entropy
 from caserver.common.workers import DetachedWorkers
@@ -59,6 +63,8 @@ ROUTES = {
     ("GET", "/v1/connect/ca/roots"): ("stale",),
     ("GET", "/v1/connect/ca/forecast"): ("stale",),
     ("GET", "/v1/connect/ca/leaves"): ("stale", "search", "root", "offset", "limit"),
+    ("GET", "/v1/connect/ca/holders"): ("stale",),
+    ("GET", "/v1/connect/ca/revocation"): (),
     ("GET", "/v1/connect/ca/partners"): ("stale",),
     ("GET", "/v1/connect/ca/jwt-issuer"): ("stale",),
     ("GET", "/v1/connect/ca/configuration"): ("stale",),
@@ -81,9 +87,21 @@ class Gateway:
     """Serves the page on one port, for the browsers that have opened a link."""
 
     def __init__(
-        self, reader: Client, writer: Client, clock: Clock, entropy: Entropy, on_open: Callable[[], object]
+        self,
+        reader: Client,
+        writer: Client,
+        clock: Clock,
+        entropy: Entropy,
+        on_open: Callable[[], object],
+        *,
+        verdict: Callable[[], object],
     ) -> None:
-        """Several threads call ``reader`` for GET, and ``writer`` for PUT. ``on_open`` is called when a browser has used the link."""
+        """Several threads call ``reader`` for GET, and ``writer`` for PUT. ``on_open`` is called when a browser has used the link.
+
+        One thread at a time calls ``verdict``, which returns that of ``caserver status`` as JSON values, or raises CommandFailed.
+        """
+        self._verdict = verdict
+        self._checking = asyncio.Lock()
         self._reader, self._writer = reader, writer
         self._clock, self._entropy, self._on_open = clock, entropy, on_open
         self._files = page_files(is_local=True)
@@ -100,6 +118,7 @@ class Gateway:
         app.router.add_get("/ui/{name:[^/]*}", self._file)
         app.router.add_post("/session", self._open_session)
         app.router.add_get("/session", partial(self._in_session, self._stay_open), allow_head=False)
+        app.router.add_get("/verdict", partial(self._in_session, self._check), allow_head=False)
         for method, path in ROUTES:
             app.router.add_route(method, path, partial(self._in_session, self._forward))
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1, keepalive_timeout=60, auto_decompress=False)
@@ -168,26 +187,40 @@ class Gateway:
                 await self._clock.sleep(_BEAT)
         return response
 
+    @contextmanager
+    def _counted(self) -> Iterator[None]:
+        if self._forwarded >= FORWARDED_MAX:
+            raise web.HTTPServiceUnavailable(text="too many requests wait for the servers; try again later")
+        self._forwarded += 1
+        try:
+            yield
+        finally:
+            self._forwarded -= 1
+
+    async def _check(self, _request: web.Request) -> web.Response:
+        try:
+            with self._counted():
+                async with self._checking:  # the context has the style of the command
+                    return web.json_response(await DetachedWorkers().run(copy_context().run, self._verdict))
+        except CommandFailed as exc:
+            return web.Response(status=HTTPStatus.BAD_GATEWAY, text=str(exc))
+
     async def _forward(self, request: web.Request) -> web.Response:
         method, path, key = request.method, request.path, request.headers.get("Idempotency-Key", "")
         if not set(request.query) <= set(ROUTES[method, path]):
             raise web.HTTPBadRequest(text=f"{path} takes only the parameters that the page sends")
         if len(key) > _KEY_MAX or not (key.isascii() and key.isprintable()):
             raise web.HTTPBadRequest(text=f"Idempotency-Key must be printable ASCII of at most {_KEY_MAX} characters")
-        if self._forwarded >= FORWARDED_MAX:
-            raise web.HTTPServiceUnavailable(text="too many requests wait for the servers; try again later")
-        self._forwarded += 1
         try:
-            client, body = (self._reader, None) if method == "GET" else (self._writer, await request.read())
-            call = partial(client.call, method, path, query=dict(request.query), body=body, idempotency_key=key)
-            answer = await DetachedWorkers().run(call)
+            with self._counted():
+                client, body = (self._reader, None) if method == "GET" else (self._writer, await request.read())
+                call = partial(client.call, method, path, query=dict(request.query), body=body, idempotency_key=key)
+                answer = await DetachedWorkers().run(call)
         except UnexpectedResponse as exc:  # health and readiness have a document with their bad news
             kind = "application/json" if exc.text.startswith("{") else "text/plain"
             return web.Response(status=exc.status, text=exc.text, content_type=kind)
         except ClientError as exc:
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=str(exc))
-        finally:
-            self._forwarded -= 1
         headers = {name: answer.headers[name] for name in _ANSWER_HEADERS if name in answer.headers}
         return web.Response(body=answer.body, headers=headers)
 

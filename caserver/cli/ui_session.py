@@ -23,6 +23,7 @@ from pathlib import Path
 from caserver.cli.api import API
 from caserver.cli.output import complain, say_now
 from caserver.cli.ui_gateway import ADDRESS, LINK_LIFETIME, Gateway
+from caserver.cli.ui_verdict import PageVerdict
 from caserver.common.environment import SystemClock, SystemEntropy
 
 # Seconds. After this time, a read goes on at the next server. A server without a leader answers after 7 seconds, and a blocking
@@ -47,7 +48,9 @@ class _Session:
     def __init__(self, api: API, datacenter: str, environ: Mapping[str, str], browser: list[str]) -> None:
         self._datacenter, self._environ, self._browser = datacenter, environ, browser
         reader, writer = api.for_threads(_READ_TIMEOUT), api.for_threads(_WRITE_TIMEOUT)
-        self._gateway = Gateway(reader, writer, SystemClock(), SystemEntropy(), self._opened)
+        self._gateway = Gateway(
+            reader, writer, SystemClock(), SystemEntropy(), self._opened, verdict=PageVerdict(api, reader).read
+        )
         self._redirect: Path | None = None
 
     async def run(self) -> None:

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package
 SERVICES = 40
 ROOTS = "/v1/connect/ca/roots"
 ROTATE = "/v1/connect/ca/rotate"
+REVOKE = "/v1/connect/ca/revoke"
 NEWEST = {"Cache-Control": "must-revalidate"}
 
 expect.set_options(timeout=15_000)
@@ -109,7 +110,7 @@ def test_the_headline_claims_no_more_than_the_page_has_checked(cluster: Cluster,
         expect(head.get_by_text("caserver status")).to_be_visible()
 
         page.get_by_role("button", name="Log out").click()
-        expect(head.get_by_text("This headline covers")).to_be_hidden()
+        expect(head.get_by_text("caserver status")).to_be_hidden()
 
 
 def test_services_can_be_searched(cluster: Cluster, browser: Browser) -> None:
@@ -293,25 +294,31 @@ def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: B
     with opened(browser, node) as page:
         hosts = page.get_by_role("region", name="Hosts")
         expect(hosts.get_by_role("rowheader")).to_have_text("web-1127.0.0.1, release 9.9, calls itself <b>ca1</b>")
-        expect(hosts.get_by_role("cell")).to_have_text(["web no report", re.compile("ago$")])
+        expect(hosts.get_by_role("cell")).to_have_text(["web no report", re.compile("^(away|unknown)")])
         hosts.get_by_role("searchbox").fill("db")
         expect(hosts).to_contain_text("No host matches")
+    assert run_cli("hosts", "delete", "web-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode == 0
+
+
+def failing_agent(node: Node, directory: Path) -> WorkloadAgent:
+    """Return the agent of a new host. Its command fails until the file ``repaired`` exists."""
+    made = node.put("/v1/acl/join-token", {"Services": ["service-39"], "HostName": "shop-1"}, token=MANAGEMENT).json()
+    (directory / "token").write_text(made["JoinToken"])
+    (directory / "w.hcl").write_text(
+        f'servers = ["{node.url}"]\njoin {{ token_file = "{directory}/token" key_file = "{directory}/key" }}\n'
+        f'workload "service-39" {{ directory = "{directory}/out" exec = "test -e {directory}/repaired" }}'
+    )
+    return WorkloadAgent(directory, f"-config-file={directory}/w.hcl")
 
 
 def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
     cluster: Cluster, browser: Browser, tmp_path: Path
 ) -> None:
     node, other = cluster.followers()
-    made = node.put("/v1/acl/join-token", {"Services": ["service-39"], "HostName": "shop-1"}, token=MANAGEMENT).json()
-    (tmp_path / "token").write_text(made["JoinToken"])
-    (tmp_path / "w.hcl").write_text(
-        f'servers = ["{other.url}"]\njoin {{ token_file = "{tmp_path}/token" key_file = "{tmp_path}/key" }}\n'
-        f'workload "service-39" {{ directory = "{tmp_path}/out" exec = "test -e {tmp_path}/repaired" }}'
-    )
     with opened(browser, node) as page:
         title = page.get_by_role("heading", level=1)
         expect(title).to_have_text("The CA is ready")
-        with WorkloadAgent(tmp_path, f"-config-file={tmp_path}/w.hcl"):
+        with failing_agent(other, tmp_path):
             expect(title).to_have_text("1 holder fails")
             expect(page.locator("#lead")).to_contain_text("service-39 on host shop-1: its command exec")
             for name in ("Services", "Hosts"):  # the service is not on the first page
@@ -417,6 +424,54 @@ def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, brows
             node.put("/v1/connect/ca/revoke?service=batch", token=MANAGEMENT).json()
             expect(title).to_have_text("Finish the revocation")
             expect(page.locator("#lead code")).to_have_text("caserver revoke -continue")
+
+
+def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished(
+    tmp_path: Path, browser: Browser
+) -> None:
+    def with_absent_holders(route: Route) -> None:
+        """Real holders would be away only after 40 seconds."""
+        found = route.fetch().json()
+        away = {"Service": "db", "Presence": "away", "Problem": "it is away", "Remedy": "start its agent"}
+        named = [*found["Blockers"]["Named"], away | {"Holder": "host a"}, away | {"Holder": "host b"}]
+        route.fulfill(json=found | {"Blockers": {"Total": 153, "Vanished": 150, "Skippable": 152, "Named": named}})
+
+    def at_level_4(route: Route) -> None:
+        route.fulfill(json={**route.fetch().json(), "Level": 4})
+
+    with Cluster(tmp_path, ["n1"], dev=True, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        node = cluster.nodes[0]
+        with failing_agent(node, tmp_path) as agent, opened(browser, node) as page:
+            title = page.get_by_role("heading", level=1)
+            first = page.get_by_role("region").first
+            expect(title).to_have_text("1 holder fails")
+            node.put(f"{REVOKE}?all&finish&settle=0s", token=MANAGEMENT).json()
+            expect(title).to_have_text("The revocation is blocked")
+            expect(first.locator("[aria-current]")).to_contain_text("1. New root")
+            expect(first.locator(".command")).to_have_text("caserver revoke -continue -force")
+            expect(page.locator("#lead")).not_to_contain_text("-continue")
+            expect(page.get_by_role("region", name="Rotation")).to_be_hidden()
+
+            page.route("**/ca/revocation", with_absent_holders)
+            expect(first).to_contain_text("150 holders are on vanished machines")
+            expect(first.locator(".command").first).to_have_text("caserver revoke -continue -skip-away")
+            for remedy in ("Correct the command", "Start its agent"):
+                expect(page.get_by_text(remedy)).to_have_count(1)
+            page.set_viewport_size({"width": 375, "height": 800})
+            assert page.evaluate("document.documentElement.scrollWidth") == 375
+            check_accessibility(page)
+
+            page.route("**/v1/operator/upgrade*", at_level_4)
+            expect(title).to_have_text("Finish the revocation")
+            expect(first.get_by_role("rowheader")).to_have_text("service-39on host shop-1")
+            page.unroute_all(behavior="wait")
+
+            node.put(f"{REVOKE}?hold", token=MANAGEMENT).json()
+            expect(title).to_have_text("The revocation is on hold")
+            node.put(f"{REVOKE}?finish", token=MANAGEMENT).json()
+            (tmp_path / "repaired").touch()
+            agent.reload()
+            expect(title).to_have_text("The CA is ready", timeout=60_000)
 
 
 def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster, browser: Browser) -> None:

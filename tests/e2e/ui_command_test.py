@@ -39,6 +39,7 @@ pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package
 
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/ui/#link=\w{40}")
 UI = ROOT / "caserver" / "server" / "ui"
+VERDICT = "Working, with 1 warning"  # the servers write no backups
 OVER_SSH = {"SSH_CONNECTION": "10.0.0.9 50000 10.0.0.1 22", "USER": "root", "BROWSER": "true"}
 
 expect.set_options(timeout=15_000)
@@ -135,7 +136,8 @@ def test_the_guide_opens_the_page_and_the_token_stays_in_the_command(site, brows
             "requestfinished", lambda request: answers.setdefault((request.method, urlsplit(request.url).path), request)
         )
         page.goto(ui.link)
-        expect(title(page)).to_have_text("Ready for the first service")
+        expect(title(page)).to_have_text(VERDICT)
+        expect(page.locator("#lead")).to_contain_text("writes no automatic backups")
         expect(page.get_by_role("button", name=re.compile("Log (in|out)"))).to_be_hidden()
 
         configuration = page.get_by_role("region", name="Configuration")
@@ -151,13 +153,13 @@ def test_the_guide_opens_the_page_and_the_token_stays_in_the_command(site, brows
         assert (page.context.cookies(), urlsplit(page.url).fragment) == ([], "")
         assert "A browser has opened the link." in ui.printed
         page.reload()
-        expect(title(page)).to_have_text("Ready for the first service")
+        expect(title(page)).to_have_text(VERDICT)
 
         with opened(browser, ui.link) as second:
             expect(title(second)).to_have_text("This link no longer works")
             ui.press_enter()
             second.goto(ui.link)
-            expect(title(second)).to_have_text("Ready for the first service")
+            expect(title(second)).to_have_text(VERDICT)
     manual.all_compared("guides/page.md")
 
 
@@ -196,6 +198,24 @@ def test_a_wrong_token_is_reported_in_the_terminal(site, capsys: pytest.CaptureF
     assert "Cannot open the page: the servers do not know your token" in capsys.readouterr().err
 
 
+def test_the_checks_for_the_page_do_not_repeat_a_refused_request(site, browser: Browser, tmp_path: Path) -> None:
+    def refusals() -> list[object]:
+        entries = node.get("/v1/operator/audit?limit=200", token=MANAGEMENT).json()["Entries"]
+        return [entry for entry in entries if not entry["Allowed"]]
+
+    node = site[0].leader()
+    node.put("/v1/acl/policy", {"Name": "look", "Rules": 'operator = "read"'}, token=MANAGEMENT).json()
+    token = node.put("/v1/acl/token", {"Policies": [{"Name": "look"}]}, token=MANAGEMENT).json()["SecretID"]
+    shell = {"CASERVER_HTTP_ADDR": node.url, "CASERVER_HTTP_TOKEN": token}
+    with closing(Running(tmp_path, shell)) as ui, opened(browser, ui.link) as page:
+        expect(title(page)).to_have_text("Unknown: could not check the hosts")
+        before = refusals()
+
+        again = page.evaluate("import('./api.js').then(({ ask }) => ask('/verdict'))")
+
+        assert (again["data"]["Verdict"], bool(before), refusals()) == ("unknown", True, before)
+
+
 def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, browser: Browser, tmp_path: Path) -> None:
     def admin(*words: str, shell: Mapping[str, str] = site[1]) -> None:
         assert main(words, shell) == 0
@@ -231,7 +251,7 @@ def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, brows
         )
         admin("jwt-issuer", "enable")
         hosts, partners = (page.get_by_role("region", name=each) for each in ("Hosts", "Partners"))
-        expect(hosts.get_by_role("cell")).to_have_text(["web files written", re.compile(r"^\d+ seconds? ago$")])
+        expect(hosts.get_by_role("cell")).to_have_text(["web files written", "connected"])
         expect(partners.get_by_role("row", name="eu.example.org")).to_contain_text("We trust 1 root")
         expect(partners.get_by_role("row", name="old.example.org")).to_contain_text("cannot confirm our roots")
         expect(page.get_by_role("region", name="JWT-SVIDs")).to_contain_text("signs new JWT-SVIDs")
@@ -239,13 +259,14 @@ def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, brows
 
         partner.kill(partner.nodes[0])
         first.put("/v1/connect/ca/revoke?host=web-1", token=MANAGEMENT).json()
-        rotation, audit = (page.get_by_role("region", name=each) for each in ("Rotation", "Audit"))
+        revocation, audit = (page.get_by_role("region", name=each) for each in ("Revocation", "Audit"))
         expect(audit).to_contain_text("rotated the root")
         expect(audit.get_by_role("rowheader").first).to_have_text("Initial Management Token revoked host web-1")
         expect(page.locator("#lead")).to_contain_text("Initial Management Token revoked host web-1")
         expect(partners).to_contain_text("behind: it lacks the active root")
-        expect(rotation).to_contain_text("Partners that are behind: eu.example.org.")
-        expect(rotation.locator("code")).to_have_text("caserver partners export")
+        expect(revocation).to_contain_text("Partners that are behind: eu.example.org.")
+        expect(revocation).to_contain_text("caserver partners export")
+        expect(revocation).to_contain_text("caserver revoke -continue -delivered=old.example.org")
 
 
 def test_the_page_goes_on_at_another_server(site, browser: Browser, tmp_path: Path) -> None:

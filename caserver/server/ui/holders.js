@@ -1,8 +1,8 @@
-// Holders that fail or would break, in the words of the servers. The head and two sections show them.
+// Holders that fail or would break, in the words of the servers. The head and three sections show them.
 
 import { serverTime } from './api.js';
 import { column, h, table } from './dom.js';
-import { DAY, advice, relative, sentence } from './words.js';
+import { DAY, advice, relative, sentence, stamp, withCode } from './words.js';
 
 /** A holder that breaks within a day is as bad as one that fails; the alerts draw the same line. */
 export const toneOf = ({ IsFailing, IsAtRisk, BreaksAt }) =>
@@ -14,18 +14,32 @@ export function riskOf({ Risk, BreaksAt }) {
   return Risk && sentence(`${Risk} (${at > serverTime() ? `breaks ${relative(at)}` : 'broken now'})`);
 }
 
-/** Cause, consequence and remedy. */
-export const explained = (holder, subject = '') => [
-  h('span', { class: toneOf(holder) }, subject ? `${subject}: ${holder.Problem}.` : sentence(holder.Problem)),
-  h('small', null, [riskOf(holder), advice(holder.Remedy)].filter(Boolean).join(' ')),
-];
+/** Return a function that gives cause, consequence and remedy of a holder. It prints each remedy only once. */
+export function explainer() {
+  const given = new Set();
+  return (holder, subject = '') => {
+    const remedy = holder.Remedy && !given.has(holder.Remedy) && advice(holder.Remedy);
+    given.add(holder.Remedy);
+    return [h('span', { class: toneOf(holder) }, subject ? `${subject}: ${holder.Problem}.` : sentence(holder.Problem)),
+      h('small', null, withCode([riskOf(holder), remedy].filter(Boolean).join(' ')))];
+  };
+}
 
 export const lastContact = (time) => (time ? relative(Math.min(Date.parse(time), serverTime() - 1)) : 'never');
 
-export function problemTable(holders) {
-  return table('Holders with a problem', ['Holder', 'Problem', column('Last contact', 'n far')], holders.map((holder) =>
+/** The presence of a holder or host. If the servers do not know it, its last contact follows. */
+export function presence({ Presence, AwaySince, LastContact, LastProofTime }) {
+  if (Presence === 'away') return [h('span', { class: 'warn' }, 'away'), AwaySince && h('small', null, 'since ', stamp(Date.parse(AwaySince)))];
+  if (Presence === 'connected' || Presence === 'gone') return Presence;
+  const contact = LastContact ?? LastProofTime;
+  return ['unknown', contact && h('small', null, `seen ${lastContact(contact)}`)];
+}
+
+export function problemTable(holders, label = 'Holders with a problem') {
+  const explained = explainer();
+  return table(label, ['Holder', 'Problem', column('Presence', 'n far')], holders.map((holder) =>
     h('tr', null,
       h('th', { scope: 'row' }, holder.Service, h('small', null, `on ${holder.Holder}`)),
       h('td', null, explained(holder)),
-      h('td', { class: 'n far' }, lastContact(holder.LastContact)))));
+      h('td', { class: 'n far' }, presence(holder)))));
 }

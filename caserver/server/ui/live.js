@@ -13,6 +13,8 @@ const AUDIT_ENTRIES = 200; // all that the leader keeps: automatic ones must not
 const WAIT = IS_LOCAL ? 5 : 30;
 const PAUSE = 1e3; // after a failure
 const PULSE = 5e3; // between two looks at what has no index
+const VERDICT_PULSES = 6; // the checks of `caserver status` cost many requests
+const REVOCATION_LEVEL = 5;
 const REFUSED = 403, SERVER_ERROR = 500;
 
 /** Name of a part: its latest answer as { data, fault, status, number }. */
@@ -21,7 +23,17 @@ export const seen = {};
 const hasLeader = () => seen.status?.data?.Leader !== '';
 const ofLeader = (path) => (hasLeader() ? path : `${path}?stale`);
 
+/** Whether the servers report the step and the blockers of a revocation; undefined until the cluster level is known. */
+export const hasRevocationRoute = () => (seen.upgrade?.data ? seen.upgrade.data.Level >= REVOCATION_LEVEL : undefined);
+
+/** `Revoking` ends with the withdrawal. The leader then still waits until the holders have followed. */
+export const isRevoking = () => Boolean(seen.status?.data?.Revoking
+  || (seen.revocation?.data?.Finishes && seen.revocation.data.RootIDs.length));
+
 const paths = {
+  verdict: () => IS_LOCAL && '/verdict', // of `caserver status`
+  revocation: () => hasRevocationRoute() && hasLeader() && '/v1/connect/ca/revocation',
+  holders: () => hasRevocationRoute() === false && isRevoking() && ofLeader('/v1/connect/ca/holders'),
   ready: () => '/v1/status/ready',
   token: () => !IS_LOCAL && '/v1/acl/token/self?stale', // the answer has the token
   health: () => ofLeader('/v1/operator/autopilot/health'),
@@ -65,6 +77,12 @@ export function load(...parts) {
   }
 }
 
+/** Read a part again, and show no earlier answer meanwhile. */
+export function renew(part) {
+  seen[part] = { number: ++requests };
+  load(part);
+}
+
 /** Request a part and keep the answer, unless the page is restarted meanwhile. Return null if there is none. */
 async function receive(part, path, timeout) {
   const { signal } = restarting, number = ++requests;
@@ -74,14 +92,17 @@ async function receive(part, path, timeout) {
   } catch {
     if (signal.aborted) return null;
   }
-  isLost = answer === null;
+  if (part !== 'verdict') isLost = answer === null; // its many requests may time out while a server answers
+  else if (!answer?.ok) delete seen.verdict;
   if (answer) lastAnswer = Date.now();
   if (answer && !(seen[part]?.number > number)) { // answers can overtake each other
     // Health and readiness have a document with status 429 or 503, too: bad news.
     const data = answer.data ?? (answer.status === REFUSED ? null : seen[part]?.data);
     const before = latestChange();
+    const hadRoute = hasRevocationRoute();
     seen[part] = { data, status: answer.status, fault: answer.data ? '' : answer.text.split('\n')[0], number };
     if (before && latestChange() !== before) load(...Object.keys(FEATURES));
+    if (hasRevocationRoute() !== hadRoute) load('revocation', 'holders');
   }
   changed();
   return answer;
@@ -121,6 +142,7 @@ async function followStatus(signal) {
       if (Leader !== known.Leader) load('ready', 'health', 'upgrade', ...Object.keys(FEATURES));
       if (Indexes.Roots !== known.Indexes.Roots) load('ready', 'health', 'roots', 'forecast', 'configuration', 'audit');
       if (Indexes.Roots !== known.Indexes.Roots && Leader === known.Leader) load(...inUse());
+      if (Indexes.Roots !== known.Indexes.Roots || answer.data.Revoking !== known.Revoking) load('revocation', 'holders');
       const hasHolders = [known, answer.data].some(({ Rotation, Problems }) => Rotation || Problems?.length); // they have no index
       if (Indexes.Leaves !== known.Indexes.Leaves || hasHolders) load('leaves');
       if (answer.data.Failing !== known.Failing && Leader === known.Leader) load('hosts');
@@ -132,11 +154,13 @@ async function followStatus(signal) {
 }
 
 async function followPulse(signal) {
-  while (!signal.aborted) {
+  for (let pulse = 1; !signal.aborted; pulse++) {
     await pause(PULSE, signal);
     await isVisible();
     load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit', ...inUse()] : ['roots']));
     if (seen.status?.data?.Leader) load('forecast'); // it depends on the time and on the provider, too
+    if (isRevoking() || !(seen.revocation?.status < SERVER_ERROR)) load('revocation', 'holders');
+    if (pulse % VERDICT_PULSES === 0) load('verdict');
   }
 }
 

@@ -6,10 +6,11 @@ import { drawAudit } from './audit.js';
 import { drawConfiguration, startConfiguration } from './configuration.js';
 import { $, fill, h, patch } from './dom.js';
 import { drawHosts, startHosts } from './hosts.js';
-import { contact, follow, needsLogin, seen } from './live.js';
+import { contact, follow, isRevoking, needsLogin, seen } from './live.js';
 import { drawJWT } from './jwt.js';
 import { drawLogin, startLogin } from './login.js';
 import { drawPartners } from './partners.js';
+import { drawRevocation } from './revocation.js';
 import { drawRoots } from './roots.js';
 import { drawRotation } from './rotation.js';
 import { outline, seal } from './seal.js';
@@ -17,8 +18,8 @@ import { drawServers } from './servers.js';
 import { drawServices, startServices } from './services.js';
 import { ended } from './session.js';
 import { drawUpcoming } from './upcoming.js';
-import { isInformed, verdict } from './verdict.js';
-import { MINUTE, respelled, withCode } from './words.js';
+import { checks, verdict } from './verdict.js';
+import { MINUTE, command, respelled, withCode } from './words.js';
 
 // Section: the part of the API that it shows, and its function
 const SECTIONS = {
@@ -38,6 +39,7 @@ function draw() {
     for (const column of document.querySelectorAll('.column')) column.remove(); // with a draft, which may hold secrets
     return;
   }
+  drawRevocation();
   drawRotation();
   drawHosts();
   drawPartners();
@@ -55,13 +57,13 @@ function drawHead() {
   const former = rotation && roots.find(({ ID }) => ID === rotation.FromRootID);
   $('title').className = tone;
   patch($('title'), title);
-  patch($('lead'), withCode(lead), commands.map((command) => h('code', { class: 'command' }, respelled(command))));
-  $('scope').hidden = !isInformed();
+  patch($('lead'), withCode(lead), commands.map(command));
+  patch($('checks'), checks(title));
   patch($('announcement'), title);
   patch($('place'), status && `${status.Datacenter}, server ${status.Node}`);
   patch($('connection'), contact().isLost || ended.aborted ? 'Disconnected' : contact().lastAnswer > 0 && 'Live');
   patch($('crest'), former && seal(former), active && seal(active));
-  const share = rotation?.Services ? `${Math.floor((100 * rotation.Moved) / rotation.Services)} %, ` : '';
+  const share = rotation?.Services && !isRevoking() ? `${Math.floor((100 * rotation.Moved) / rotation.Services)} %, ` : '';
   document.title = `${share}${title} · ${status?.Datacenter ?? 'caserver'}`;
   if (active) drawIcon(ICON_COLOURS[tone], outline(active.ID));
 }

@@ -3,12 +3,12 @@
 import { serverTime } from './api.js';
 import { rotationBand } from './charts.js';
 import { $, answer, fill, h } from './dom.js';
-import { seen } from './live.js';
+import { isRevoking, seen } from './live.js';
 import { partnersInRotation } from './partners.js';
 import { MINUTE, count, date, duration, plural } from './words.js';
 
 export function drawRotation() {
-  const rotation = seen.status?.data?.Rotation;
+  const rotation = !isRevoking() && seen.status?.data?.Rotation;
   $('rotation').hidden = !rotation;
   if (!rotation) return;
   const { Services: services, Moved: moved } = rotation, isDone = moved >= services, now = serverTime();

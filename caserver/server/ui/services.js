@@ -5,6 +5,7 @@ import { lifetime } from './charts.js';
 import { $, answer, column, fill, h, patch, settled, table } from './dom.js';
 import { problemTable } from './holders.js';
 import { load, seen, setPath } from './live.js';
+import { isBlocker } from './revocation.js';
 import { seal } from './seal.js';
 import { count, plural, relative, respelled, some, stamp } from './words.js';
 
@@ -40,7 +41,7 @@ export function drawServices() {
         denied.length > 0 && `${denied.length > NAMED ? count(denied.length) : denied.join(', ')} denied`)
       : answer('None yet'),
     list(found, roots));
-  drawProblems(found.Problems ?? []);
+  drawProblems((found.Problems ?? []).filter((holder) => !holder.IsVanished && !isBlocker(holder)));
 }
 
 function drawProblems(holders) {

@@ -1,38 +1,62 @@
 // The headline: the most urgent problem that the page has read from the API.
 //
-// Only `caserver status` calls the CA healthy. It has further checks, such as of chains, settings, tokens and hosts, and the page
-// has no copy of their rules. So a note below the headline says what the headline covers, and names that command.
+// Only `caserver status` calls the CA healthy, and the page has no copy of its rules. `caserver ui` runs them for the page, and
+// their verdict becomes the headline unless the page knows something as urgent. A server cannot run them.
 
 import { serverTime } from './api.js';
 import { latestRevocation } from './audit.js';
+import { fold, h } from './dom.js';
 import { riskOf, toneOf } from './holders.js';
-import { contact, needsLogin, seen } from './live.js';
+import { contact, needsLogin, renew, seen } from './live.js';
 import { partnerProblem } from './partners.js';
 import { IS_LOCAL } from './program.js';
+import { nextStep, revocation } from './revocation.js';
 import { ended } from './session.js';
 import { urgency } from './upcoming.js';
-import { advice, behind, date, plural, relative, respelled } from './words.js';
+import { advice, behind, date, plural, relative, respelled, some, withCode } from './words.js';
 
 const PARTS = ['status', 'health', 'forecast'];
+const TONES = { problem: 'bad', unknown: 'warn', warning: 'warn', healthy: '' }; // by the verdict of `caserver status`
 
-/** Whether the page has read everything that the note below the headline names. */
-export const isInformed = () => PARTS.every((part) => seen[part]?.data);
+let situation; // the page's own headline when it last asked for that verdict
 
 /** Return [tone, title, explanation, commands]. The first thing that applies wins. */
 export function verdict() {
   if (ended.aborted) return ['', ...ended.reason];
   const outage = unreachable() ?? unready();
-  return revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? holders() ?? degraded()
-    ?? unknown() ?? rotating() ?? partners() ?? calm();
+  const own = revoking(outage) ?? compromised(outage) ?? outage ?? unhealthy() ?? expiring() ?? holders() ?? degraded()
+    ?? unknown() ?? rotating() ?? partners() ?? away();
+  const title = (own ?? calm())[1].replace(/\d+/g, '');
+  if (title !== situation && isInformed()) {
+    situation = title;
+    renew('verdict');
+  }
+  const shared = seen.verdict?.data;
+  if (!shared || (own && (own[0] === 'bad' || shared.Verdict !== 'problem'))) return own ?? calm();
+  const [first] = shared.Checks;
+  return [TONES[shared.Verdict], titleOf(shared), `${first ? `${finding(first)} ` : ''}Next: ${shared.Next}`];
+}
+
+const isInformed = () => PARTS.every((part) => seen[part]?.data);
+const titleOf = ({ Headline }) => Headline.replace(/\.$/, '');
+const finding = ({ Name, Result }) => advice(`${Name}: ${Result}`);
+
+/** All problems and warnings of `caserver status`, folded below the headline with this title. */
+export function checks(title) {
+  const shared = seen.verdict?.data;
+  if (!shared?.Checks.length) return null;
+  return fold('all-checks', title === titleOf(shared) ? 'Details' : shared.Headline, shared.Checks.map((check) =>
+    h('p', { class: check.IsWarning ? 'warn' : 'bad' }, finding(check), h('small', null, withCode(advice(check.Remedy))))));
 }
 
 /** Here and in `compromised`, an outage keeps the title, because it prevents the withdrawal. */
 function revoking(outage) {
-  if (!seen.ready?.data?.Degraded.some(({ Code }) => Code === 'RevocationUnfinished')) return null;
-  const status = seen.status?.data, failing = status?.Problems?.find(({ IsFailing }) => IsFailing);
-  const obstacle = failing ? `Repair ${failing.Service} on ${failing.Holder}: ${failing.Problem}.` : behind(status?.Rotation);
-  const todo = `${latestRevocation()} Services may still accept the stolen leaves. ${obstacle} If the revocation has stopped, run:`;
-  return ['bad', outage?.[1] ?? 'Finish the revocation', `${outage?.[2] ?? ''} ${todo}`, ['caserver connect ca revoke -continue']];
+  const found = revocation();
+  const problem = !seen.status?.data && seen.ready?.data?.Degraded.find(({ Code }) => Code === 'RevocationUnfinished'); // needs no login
+  if (!found && !problem) return null;
+  const [title, next, commands] = found ? nextStep(found) : ['A revocation is unfinished', 'Log in to see its steps.'];
+  const cause = latestRevocation() || (found?.Stolen.length ? `Stolen: ${some(found.Stolen, found.Stolen.length)}.` : '');
+  return ['bad', outage?.[1] ?? title, `${outage?.[2] ?? ''} ${cause} Services may still accept the stolen leaves. ${next}`, commands];
 }
 
 function compromised(outage) {
@@ -120,9 +144,14 @@ function partners() {
   return problem ? ['warn', 'A partner is not up to date', problem] : null;
 }
 
+function away() {
+  const hosts = !IS_LOCAL && seen.hosts?.data?.Away;
+  return hosts ? ['warn', `${plural(hosts, 'host is', 'hosts are')} away`, 'The programs of such a host may still run, so a revocation would wait for them.'] : null;
+}
+
 function calm() {
   if (!seen.status.data.Services) return ['', 'Ready for the first service', 'The CA has a root, and every server can issue leaves.'];
-  return ['', 'The CA is ready', nextAction()];
+  return ['', 'The CA is ready', nextAction() + (IS_LOCAL ? '' : ' For all checks, run `caserver status`.')];
 }
 
 function nextAction() {

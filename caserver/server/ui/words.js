@@ -27,6 +27,9 @@ export const advice = (message) => sentence(respelled(message));
 /** Show the commands that stand between backticks in a message as code. */
 export const withCode = (message) => message.split(/`(caserver [^`]*)`/).map((text, i) => (i % 2 ? h('code', null, text) : text));
 
+/** A command in a line of its own; one click selects it. */
+export const command = (line) => h('code', { class: 'command' }, respelled(line));
+
 const NAMED = 3; // holders
 
 /** The first of `total` names. */

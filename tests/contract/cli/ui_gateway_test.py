@@ -31,7 +31,12 @@ class Rig:
         self.calls, self.failure, self.may_answer = [], None, threading.Event()
         self.may_answer.set()
         self.gateway = Gateway(
-            self, SimpleNamespace(call=partial(self.call, is_patient=True)), self.clock, SystemEntropy(), lambda: None
+            self,
+            SimpleNamespace(call=partial(self.call, is_patient=True)),
+            self.clock,
+            SystemEntropy(),
+            lambda: None,
+            verdict=partial(self.call, "GET", STATUS),
         )
         self.secret = ""
 
@@ -107,7 +112,7 @@ async def test_a_link_expires_and_a_new_link_ends_the_former_one(rig):
 
 
 async def test_without_the_secret_no_server_is_called(rig):
-    for method, path in [*ROUTES, ("GET", "/session")]:
+    for method, path in [*ROUTES, ("GET", "/session"), ("GET", "/verdict")]:
         for wrong in ("", rig.secret[:-1], rig.code()):
             assert (await rig.send(method, path, wrong)).status == 401
 
