@@ -12,120 +12,19 @@ from datetime import datetime
 from pathlib import Path
 
 from caserver.cli.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, go_time
-from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
-from caserver.cli.lists import DETAILED, SHORT_ID, Listing, by_name, relative, seconds_since, short_ids, span
-from caserver.cli.login import labelled
+from caserver.cli.host_texts import host_details, host_listing, host_text, hosts_text, last_login, leaf_names
+from caserver.cli.lists import DETAILED, SHORT_ID, seconds_since, span
 from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, emit, table, warn
 from caserver.cli.results import show_data
-from caserver.cli.style import is_released, respelled
+from caserver.cli.style import is_released
 from caserver.common.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
-_SILENT_AFTER = 3600  # seconds without a login; the servers count silent hosts in the same way
 _ONLY_JOIN_STRING = {"service", "host-name", "dns", "ip", "shared", "description", "uses", "ttl", "out"}  # flags
 _REJOIN = {"rejoin": "true"}
 _LISTING = "Failed to retrieve the list of hosts"
-_STATES = {
-    "failing": (Colour.BAD, "the workload agent of the host reports an error."),
-    "cloned": (Colour.WARNING, "several machines use the key of the host."),
-    "silent": (Colour.WARNING, "the host has not logged in for more than an hour."),
-    "behind": (Colour.WARNING, "the host has not confirmed the latest change of its certificates."),
-    "left": (
-        Colour.GOOD,
-        "its agent has reported a shutdown. The host ends by itself, unless the machine starts again.",
-    ),
-    "ok": (Colour.GOOD, ""),
-}
-
-
-def _leaf_names(host: Document) -> list[str]:
-    return [*host.get("DNSNames", ()), *host.get("IPAddresses", ())]
-
-
-def _last_login() -> str:
-    return "Last Proof" if is_released() else "Last Login"
-
-
-def _host_rows(host: Document) -> list[tuple[str, object]]:
-    rows: list[tuple[str, object]] = (
-        [("Description", host["Description"])] if host["Description"] or is_released() else []
-    )
-    rows.append(("Services", ", ".join(host["Services"])))
-    if names := _leaf_names(host):
-        rows.append(("Leaf Names", ", ".join(names)))
-    if not host["Joined"]:
-        rows.append(("Join Until", go_time(host.get("ExpirationTime", ""))))
-        return [*rows, ("Uses Left", host["Uses"])] if "Uses" in host else rows
-    rows.append((_last_login(), go_time(host.get("LastProofTime", ""))))
-    rows += [("Joined With", host["JoinedWith"])] if "JoinedWith" in host else []
-    rows += [("Machine", host["Principal"]["Value"])] if "Principal" in host else []
-    rows += [("Left, Ends", go_time(host["KeptUntil"]))] if "KeptUntil" in host else []
-    machines = host.get("Machines", [])
-    for each in machines[:1]:
-        rows += [(name, each[name]) for name in ("Address", "Label", "Release") if each[name]]
-    for each in machines[1:]:
-        rows.append(("Same Key On", f"{each['Address']} at {go_time(each['LastProofTime'])} {each['Label']}".rstrip()))
-    rows += [("Last Contact", go_time(host["LastContact"]))] if "LastContact" in host else []
-    for each in host.get("Problems", ()):
-        risk = f"; {each['Risk']} (breaks by {go_time(each['BreaksAt'])})" if each["Risk"] else ""
-        text = f"{each['Service']}: {each['Reason']}: {each['Problem']}{risk}"
-        rows += [("Fails" if each["IsFailing"] else "Behind", text), ("Remedy", respelled(each["Remedy"], sys.stdout))]
-    return rows
-
-
-def _members(host: Document, *names: str) -> list[tuple[str, object]]:
-    return [(name, host[name]) for name in names if name in host]
-
-
-def _host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001 - the signature that ``show`` expects
-    proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
-    return labelled([*_members(host, "ID", "Name", "JoinToken", "Join"), *_host_rows(host), ("Also Allows", proxies)])
-
-
-def _hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
-    return "".join(
-        f"{each['ID']}:\n{labelled([*_members(each, 'Name'), *_host_rows(each)], indent='   ')}" for each in hosts
-    )
-
-
-def _state(host: Document, now: datetime | None) -> str:
-    """Return the state of a host in a word. Its worst problem counts."""
-    if not host["Joined"]:
-        has_expired = (seconds_since(host.get("ExpirationTime"), now) or 0) > 0
-        return "expired" if has_expired else "invited"
-    if "KeptUntil" in host:
-        return "left"
-    if any(each["IsFailing"] for each in host.get("Problems", ())):
-        return "failing"
-    if len(host.get("Machines", ())) > 1:
-        return "cloned"
-    if (seconds_since(host.get("LastProofTime", host["CreateTime"]), now) or 0) > _SILENT_AFTER:
-        return "silent"
-    return "behind" if host.get("Problems") else "ok"
-
-
-def _listing(hosts: list[Document], now: datetime | None) -> Listing:
-    ids, states = short_ids(each["ID"] for each in hosts), [_state(each, now) for each in hosts]
-    rows = (
-        (
-            each.get("Name", ""),
-            ids[each["ID"]],
-            ", ".join(each["Services"]),
-            paint(state, _STATES[state][0]) if state in _STATES else state,
-            relative(each.get("LastContact") or each.get("LastProofTime"), now),
-        )
-        for each, state in zip(hosts, states, strict=True)
-    )
-    notes = [f"{state}: {meaning}" for state, (_, meaning) in _STATES.items() if meaning and state in states]
-    return Listing(
-        ("Name", "ID", "Services", "State", "Last Contact"),
-        by_name(rows),
-        "There is no host. Invite one with: caserver invite HOST -service=NAME",
-        [*notes, "For details and remedies, run `caserver hosts read HOST` or `caserver doctor`."] if notes else [],
-        prose=("Services",),
-    )
 
 
 def _given(acl: ACL, **members: str) -> Document:
@@ -193,7 +92,7 @@ def _create_join_token(acl: ACL) -> None:
         return host
 
     created: Document = {}
-    acl.create(request, _host_text if is_released() else _invitation, "Join", "JoinToken")
+    acl.create(request, host_text if is_released() else _invitation, "Join", "JoinToken")
     if not is_released() and acl.parsed.text("format") != "json":
         complain(_next_steps(created, acl.parsed.text("out")))
 
@@ -291,16 +190,43 @@ def _update_host(acl: ACL) -> None:
     if not document:
         raise UsageError("give -service, -dns, -ip, -new-name or -description")
     host_id = _host_id(acl)
-    before = acl.call(_LISTING, "GET", "hosts") if document.keys() & {"DNSNames", "IPAddresses"} else []
+    compared = {"DNSNames", "IPAddresses", *(() if is_released() else ("Services",))}
+    before = acl.call(_LISTING, "GET", "hosts") if document.keys() & compared else []
     host = acl.call(f'Error updating host "{host_id}"', "PUT", "host", host_id, document=document)
-    acl.show(host, _host_text)
+    acl.show(host, host_text)
     _warn_of_owners(host)
-    former = [name for each in before if each["ID"] == host["ID"] and each["Joined"] for name in _leaf_names(each)]
-    if before and former != _leaf_names(host) and any(not each["Release"] for each in host.get("Machines", [])[:1]):
+    if former := next((known for known in before if known["ID"] == host["ID"]), None):
+        if not is_released():
+            _warn_of_lost_services(former, host)
+        _warn_of_changed_names(former, host)
+
+
+def _warn_of_lost_services(former: Document, host: Document) -> None:
+    """Name the services that an update has removed. Somebody who means to add a service easily names only that one."""
+    if not (lost := [service for service in former["Services"] if service not in host["Services"]]):
+        return
+    flags = [f"-service={service}" for service in (*lost, *host["Services"])]
+    for flag, member in (("dns", "DNSNames"), ("ip", "IPAddresses")):
+        if names := [name for name in former.get(member, ()) if name.partition("=")[0] in lost]:
+            flags += [f"-{flag}={name}" for name in (*names, *host.get(member, ()))]
+    complain(f"Warning: this has removed {', '.join(lost)} from the host, because -service replaces the whole list.")
+    if host["Joined"]:
+        complain(
+            "A removed service gets no new leaf, so it breaks when its leaf expires or its root is withdrawn.\n"
+            "The host counts as failing until you also remove the service from its workload agent."
+        )
+    command = shlex.join(["caserver", "hosts", "update", host.get("Name") or host["ID"], *flags])
+    complain(f"To keep {', '.join(lost)}, run:\n    {command}")
+
+
+def _warn_of_changed_names(former: Document, host: Document) -> None:
+    if not former["Joined"] or leaf_names(former) == leaf_names(host):
+        return
+    if any(not machine["Release"] for machine in host.get("Machines", [])[:1]):
         complain(
             "Warning: the host's agent is older than release 0.3.0; it follows at its next renewal, or its upgrade"
         )
-    if lost := [each for each in former if each not in _leaf_names(host)]:
+    if lost := [name for name in leaf_names(former) if name not in leaf_names(host)]:
         complain(f"Warning: the host has lost {', '.join(lost)}; clients that connect there refuse its next leaves")
 
 
@@ -323,7 +249,10 @@ def _delete_host(acl: ACL) -> None:
 
 
 def _list_hosts(acl: ACL) -> None:
-    acl.show_list(acl.call(_LISTING, "GET", "hosts"), _hosts_text, lambda hosts: _listing(hosts, acl.now))
+    lists_all = acl.parsed.switch("all") or acl.parsed.switch(DETAILED.name)
+    acl.show_list(
+        acl.call(_LISTING, "GET", "hosts"), hosts_text, lambda hosts: host_listing(hosts, acl.now, lists_all=lists_all)
+    )
 
 
 def _read_host(acl: ACL) -> None:
@@ -331,8 +260,7 @@ def _read_host(acl: ACL) -> None:
     found = [each for each in acl.call(_LISTING, "GET", "hosts") if each["ID"] == host_id]  # no route reads one host
     if not found:
         raise CommandFailed(f'No host has the ID "{host_id}"; `caserver hosts` shows names and IDs')
-    state = _state(found[0], acl.now)
-    acl.show(found[0], lambda host, _: labelled([*_members(host, "Name", "ID"), ("State", state), *_host_rows(host)]))
+    acl.show(found[0], lambda host, _: host_details(host, acl.now))
 
 
 def _silent_for(acl: ACL) -> float:
@@ -368,7 +296,7 @@ def _prune_hosts(acl: ACL) -> None:
         for each in hosts
     ]
     if acl.parsed.text("format") != "json":
-        emit(table([("ID", "Name", "Services", _last_login()), *rows]))
+        emit(table([("ID", "Name", "Services", last_login()), *rows]))
     if status["Doubt"] and not acl.parsed.switch("force"):
         raise CommandFailed(
             f"Nothing was deleted: {status['Doubt']}\n"
@@ -457,9 +385,16 @@ COMMANDS = (
     ),
     acl_command(
         "hosts",
-        "List the hosts with their services and their state. The list includes invited hosts that have not joined yet.",
+        "List the hosts with their services, their state, and whether their agents are connected. Failing hosts come first. "
+        "The list includes invited hosts that have not joined yet.",
         "hosts",
         _list_hosts,
+        Flag(
+            "all",
+            "Also list the machines that have vanished or left, instead of counting them.",
+            Takes.NOTHING,
+            is_released=False,
+        ),
         DETAILED,
         FORMAT[0],
     ),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Any
 
@@ -131,20 +131,46 @@ def check_production(health: Any, settings: Any) -> list[Check]:
 
 
 def check_hosts(status: Any) -> list[Check]:
-    """Return warnings about silent hosts and copied keys; nothing if no host has joined."""
+    """Warn of copied keys, and of hosts that are out of contact; nothing if no host has joined.
+
+    Vanished machines are only counted, because the check of the holders has their warning.
+    """
     if not (total := status.get("Joined")):
         return []
     found = []
-    if status["Shared"]:
-        shared = [each.get("Name", each["ID"]) for each in status["Hosts"] if len(each.get("Machines", ())) > 1]
-        names = ", ".join(shared[:_HOSTS_NAMED]) + (", ..." if status["Shared"] > _HOSTS_NAMED else "")
+    if shared := status["Shared"]:
+        names = _host_names([host for host in status["Hosts"] if len(host.get("Machines", ())) > 1], shared)
         remedy = "see caserver acl host list; give each machine its own join string, or revoke a stolen host"
-        found.append((f"several machines use the key of {status['Shared']} of {total}: {names}", remedy))
+        found.append((f"several machines use the key of {shared} of {total}{names}", remedy))
     if status["MissingSinceRestore"]:
-        remedy = "running hosts do within half an hour; if the servers have new addresses, tell the hosts: caserver help restore"
+        remedy = "running hosts return by themselves; if the servers have new addresses, tell the hosts: caserver help restore"
         found.append((f"{status['MissingSinceRestore']} of {total} have not logged in since the restore", remedy))
-    if status["Silent"]:
+    found += _hosts_out_of_contact(status)
+    return [Check("hosts", result, remedy, is_warning=True) for result, remedy in found] or [
+        Check("hosts", _host_counts(status))
+    ]
+
+
+def _hosts_out_of_contact(status: Any) -> Iterator[tuple[str, str]]:
+    total = status["Joined"]
+    if away := status.get("Away"):
+        hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
+        remedy = "start their workload agents, or delete the hosts that no longer exist; see caserver help host-problem"
+        yield f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}", remedy
+    if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
         remedy = "check that they run and reach the servers; delete those that are gone: caserver acl host prune -h"
-        found.append((f"{status['Silent']} of {total} have not logged in for an hour", remedy))
-    fine = [Check("hosts", f"{total} joined, none is silent")]
-    return [Check("hosts", result, remedy, is_warning=True) for result, remedy in found] or fine
+        yield f"{status['Silent']} of {total} have not logged in for an hour", remedy
+
+
+def _host_counts(status: Any) -> str:
+    if "Away" not in status:
+        return f"{status['Joined']} joined, none is silent"
+    words = {"Vanished": "vanished", "Gone": "gone", "Unknown": "of unknown presence"}
+    counts = [f"{status[member]} {word}" for member, word in words.items() if status[member]]
+    return f"{status['Joined']} joined, {', '.join(counts) or 'all connected'}"
+
+
+def _host_names(hosts: list[Any], total: int) -> str:
+    """Return the first names after a colon. The status lists only a few hosts, so there may be none."""
+    names = [host.get("Name", host["ID"]) for host in hosts[:_HOSTS_NAMED]]
+    return f": {', '.join(names)}{', ...' if total > len(names) else ''}" if names else ""

@@ -83,7 +83,7 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
         def states():
             return {
                 each.split()[0]: each.split()[3]
-                for each in admin.type("caserver hosts").splitlines()
+                for each in admin.type("caserver hosts -all").splitlines()
                 if each.startswith("bao-")
             }
 

@@ -322,12 +322,12 @@ def test_a_machine_joins_by_its_cloud_identity_and_leaves_only_at_its_shutdown(r
     machine.run(f"chmod +x /usr/local/bin/aws; env -i PATH=$PATH {' '.join(command.split())}")
 
     def state() -> str:
-        return re.search(r"aws-i-\S+ +\S+ +shop +(\w+)", admin.run("caserver hosts"))[1]
+        return re.search(r"aws-i-\S+ +\S+ +shop +(\S+)", admin.run("caserver hosts -all"))[1]
 
     reader.follow(f"{guide}#check")
     assert reader.attempt("db", reader.peers[0])[0] == 0  # as the service shop, at nginx
     machine.run("systemctl stop caserver-workload")
-    assert state() == "ok"
+    assert state() != "left"
     machine.run("systemctl start caserver-workload")
     machine.shut_down()
     wait_for("the departure", lambda: state() == "left" or None)

@@ -58,7 +58,7 @@ def host(start: str, name: str, **members: Any) -> dict[str, Any]:
     return {"ID": start.ljust(36, "0"), "Name": name, **usual, **members}
 
 
-def test_hosts_are_sorted_by_name_and_have_their_state_in_a_word(capsys: Capture) -> None:
+def test_hosts_are_sorted_by_failure_and_name_and_have_their_state_in_a_word(capsys: Capture) -> None:
     hosts = [
         host("1", "", Joined=False, LastProofTime=None, ExpirationTime=LATER),
         host("2", "web-10", LastProofTime=EARLIER, Problems=[{"IsFailing": False}]),
@@ -73,10 +73,10 @@ def test_hosts_are_sorted_by_name_and_have_their_state_in_a_word(capsys: Capture
 
     assert rows.splitlines() == [
         "Name    ID        Services  State    Last Contact",
+        "web-2   30000000  web       failing  3m ago",
         "db      40000000  web       behind   3m ago",
         "late    70000000  web       expired  -",
         "Web-1   50000000  web       ok       3m ago",
-        "web-2   30000000  web       failing  3m ago",
         "web-3   60000000  web       cloned   3m ago",
         "web-10  20000000  web       silent   3h ago",
         "-       10000000  web       invited  -",

@@ -78,6 +78,19 @@ async def test_a_host_is_listed_changed_and_deleted_by_its_name(world, run, tmp_
     assert await names(world) == []
 
 
+async def test_an_update_names_what_it_removes_and_the_line_that_keeps_it(world, run):
+    await with_two_hosts(world)
+    assert "removed" not in await run("hosts update runs -service=web -service=db -dns=web=www.example.org")
+
+    said = await run("hosts update runs -service=db -service=metrics")
+
+    assert "this has removed web from the host" in said
+    assert "has lost web=www.example.org" in said
+    await run(re.search(r"caserver (hosts update .*)", said)[1])
+    (host,) = (host for host in await hosts(world) if host["Name"] == "runs")
+    assert (host["Services"], host["DNSNames"]) == (["web", "db", "metrics"], ["web=www.example.org"])
+
+
 async def test_a_copied_state_directory_is_reported(world, run, tmp_path):
     machine = Machine(world, tmp_path)
     await machine.join(await invitation(world))
@@ -111,7 +124,7 @@ async def test_silent_hosts_are_counted_and_deleted_together(world, run):
         await world.clock.advance(1800)
         await join(world, proof(world, OTHER_KEY))
 
-    assert "WARN  hosts        1 of 2 have not logged in for an hour" in await run("connect ca doctor", None)
+    assert "WARN  hosts        2 of 2 are away: gone, runs" in await run("connect ca doctor", None)
     for wrong in ("", "-silent-for=30d", "-silent-for=1h", "-silent-for=-5h"):
         await run(f"acl host prune {wrong}", 1)
     assert "No host was silent" in await run("acl host prune -silent-for=3h")

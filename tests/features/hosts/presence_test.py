@@ -1,0 +1,66 @@
+"""What the commands say about the presence of hosts."""
+
+import pytest
+
+from caserver.client.ca_health import check_hosts
+from tests.contract.cli.short_names_test import EARLIER, LATER, NOW, answered, host
+
+AWAY = {"Presence": "away", "AwaySince": NOW}
+FLEET = [
+    host("1", "db", Presence="connected", LastProofTime=EARLIER),
+    host("2", "off", **AWAY),
+    host("3", "old", Presence="gone"),
+    host("4", "new", Presence="unknown"),
+    host("5", "spot-1", Ephemeral=True, **AWAY),
+    host("6", "spot-2", Ephemeral=True, **AWAY),
+    host("7", "spot-3", Ephemeral=True, Presence="gone", KeptUntil=LATER),
+]
+STATUS = {"Joined": 6, "Hosts": FLEET, "Shared": 0, "MissingSinceRestore": 0, "Silent": 0}
+PRESENT = {"Away": 0, "Vanished": 0, "Gone": 0, "Unknown": 0}
+
+
+def test_only_a_connected_host_is_ok_and_machines_that_end_by_themselves_are_counted(capsys):
+    failing = host("8", "spot-4", Ephemeral=True, Problems=[{"IsFailing": True}], **AWAY)
+
+    rows, notes = answered(capsys, "hosts", [*FLEET, failing])[0].split("\n\n")
+
+    assert rows.splitlines() == [
+        "Name    ID        Services  State    Presence",
+        "spot-4  80000000  web       failing  away for 3m",
+        "db      10000000  web       ok       connected",
+        "new     40000000  web       -        unknown",
+        "off     20000000  web       -        away for 3m",
+        "old     30000000  web       -        gone",
+    ]
+    assert notes.splitlines()[:2] == [
+        "Vanished: 2 ephemeral machines. If none still runs: caserver holders dismiss -vanished",
+        "Gone: 1 machine, shut down or dismissed.",
+    ]
+
+
+@pytest.mark.parametrize("line", ["hosts -all", "hosts -detailed", "hosts -format=json", "acl host list"])
+def test_the_other_forms_list_every_machine(capsys, line):
+    assert answered(capsys, line, FLEET[4:])[0].count("spot-") == 3
+
+
+def test_one_host_is_shown_with_the_beginning_of_its_absence(capsys):
+    shown = " ".join(answered(capsys, "hosts read off", FLEET, FLEET)[0].split())
+
+    assert "State: unknown" in shown
+    assert "Presence: away since 2026-11-23 11:57:00" in shown
+
+
+@pytest.mark.parametrize(
+    ("counts", "result", "warns"),
+    [
+        (PRESENT, "6 joined, all connected", False),
+        (PRESENT | {"Away": 1, "Vanished": 2, "Silent": 3}, "1 of 6 is away: off", True),
+        (PRESENT | {"Vanished": 2, "Silent": 2}, "6 joined, 2 vanished", False),
+        (PRESENT | {"Unknown": 1}, "6 joined, 1 of unknown presence", False),
+        (PRESENT | {"Unknown": 6, "Silent": 1}, "1 of 6 have not logged in for an hour", True),
+        ({"Silent": 1}, "1 of 6 have not logged in for an hour", True),
+        ({}, "6 joined, none is silent", False),
+    ],
+)
+def test_doctor_goes_by_presence_and_by_logins_only_without_it(counts, result, warns):
+    assert [(check.result, check.is_warning) for check in check_hosts(STATUS | counts)] == [(result, warns)]
