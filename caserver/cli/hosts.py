@@ -213,7 +213,7 @@ def _warn_of_lost_services(former: Document, host: Document) -> None:
     if host["Joined"]:
         complain(
             "A removed service gets no new leaf, so it breaks when its leaf expires or its root is withdrawn.\n"
-            "The host counts as failing until you also remove the service from its workload agent."
+            "While the workload agent of the host still has that service, the host counts as failing."
         )
     command = shlex.join(["caserver", "hosts", "update", host.get("Name") or host["ID"], *flags])
     complain(f"To keep {', '.join(lost)}, run:\n    {command}")

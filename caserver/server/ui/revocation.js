@@ -35,14 +35,14 @@ export const isBlocker = (holder) => revocation()?.Blockers.Named.slice(0, LISTE
 
 /** Return [title, what happens next, commands] for the headline. */
 export function nextStep({ Finishes, OnHold, Fault, Blockers, Undelivered }) {
-  if (OnHold) return ['The revocation is on hold', 'To let it go on, run:', [CONTINUE]];
+  if (OnHold) return ['The revocation is on hold', 'To let the revocation go on, run:', [CONTINUE]];
   if (Finishes === undefined) return ['A revocation is unfinished', ''];
-  if (!Finishes) return ['Finish the revocation', 'It goes on only while its command runs. If that has ended, run:', [CONTINUE]];
+  if (!Finishes) return ['Finish the revocation', 'The revocation goes on only while its command runs. If that has ended, run:', [CONTINUE]];
   if (Fault) return ['A step of the revocation fails', `${advice(Fault)} The leader tries again by itself.`];
   if (Blockers.Total || Blockers.Unknown || Undelivered.length) {
     return ['The revocation is blocked', 'The leader goes on by itself as soon as nothing below blocks it.'];
   }
-  return ['Revocation in progress', 'The leader finishes it by itself.'];
+  return ['Revocation in progress', 'The leader finishes the revocation by itself.'];
 }
 
 export function drawRevocation() {
@@ -89,7 +89,7 @@ function waysPast({ Blockers: { Total, Skippable, Unknown }, Undelivered }) {
     Undelivered.length > 0 && way('When these partners have the new file, run:', Undelivered.map((name) => `-delivered=${name}`).join(' ')),
     Skippable > 0 && way('A holder that is away catches up when it returns; until then, its program may accept the stolen leaves. '
       + `To go on without ${plural(Skippable, 'such holder')}, run:`, '-skip-away'),
-    (Total > Skippable || Unknown) && way(`Repair ${Skippable ? 'the other' : 'these'} holders if you can. A program that is cut off `
-      + 'still accepts the stolen leaves, and may refuse honest peers. To accept that, run:', '-force'),
+    (Total > Skippable || Unknown) && way('Repair what you can, because a program that is cut off '
+      + 'still accepts the stolen leaves, and may refuse honest peers. To cut off all that still block, run:', '-force'),
   ];
 }

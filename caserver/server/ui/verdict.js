@@ -54,7 +54,7 @@ function revoking(outage) {
   const found = revocation();
   const problem = !seen.status?.data && seen.ready?.data?.Degraded.find(({ Code }) => Code === 'RevocationUnfinished'); // needs no login
   if (!found && !problem) return null;
-  const [title, next, commands] = found ? nextStep(found) : ['A revocation is unfinished', 'Log in to see its steps.'];
+  const [title, next, commands] = found ? nextStep(found) : ['A revocation is unfinished', needsLogin() ? 'Log in to see the steps.' : ''];
   const cause = latestRevocation() || (found?.Stolen.length ? `Stolen: ${some(found.Stolen, found.Stolen.length)}.` : '');
   return ['bad', outage?.[1] ?? title, `${outage?.[2] ?? ''} ${cause} Services may still accept the stolen leaves. ${next}`, commands];
 }
