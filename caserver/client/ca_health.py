@@ -163,11 +163,8 @@ def _hosts_out_of_contact(status: Any) -> Iterator[tuple[str, str]]:
 
 
 def _host_counts(status: Any) -> str:
-    if "Away" not in status:
-        return f"{status['Joined']} joined, none is silent"
-    words = {"Vanished": "vanished", "Gone": "gone", "Unknown": "of unknown presence"}
-    counts = [f"{status[member]} {word}" for member, word in words.items() if status[member]]
-    return f"{status['Joined']} joined, {', '.join(counts) or 'all connected'}"
+    counts = [f"{status[member]} {member.lower()}" for member in ("Vanished", "Gone") if status.get(member)]
+    return f"{status['Joined']} joined, {', '.join(counts) or 'none is silent'}"
 
 
 def _host_names(hosts: list[Any], total: int) -> str:

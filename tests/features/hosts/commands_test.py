@@ -120,6 +120,7 @@ async def test_a_host_of_a_group_knows_its_own_id_and_the_servers_know_when_it_j
 async def test_silent_hosts_are_counted_and_deleted_together(world, run):
     await with_two_hosts(world)
     await made(world, "web", HostName="new", TTL="24h")
+    assert {host.get("Presence") for host in await hosts(world)} == {"unknown", None}
     for _ in range(5):
         await world.clock.advance(1800)
         await join(world, proof(world, OTHER_KEY))

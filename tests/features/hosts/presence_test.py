@@ -53,10 +53,9 @@ def test_one_host_is_shown_with_the_beginning_of_its_absence(capsys):
 @pytest.mark.parametrize(
     ("counts", "result", "warns"),
     [
-        (PRESENT, "6 joined, all connected", False),
+        (PRESENT, "6 joined, none is silent", False),
         (PRESENT | {"Away": 1, "Vanished": 2, "Silent": 3}, "1 of 6 is away: off", True),
         (PRESENT | {"Vanished": 2, "Silent": 2}, "6 joined, 2 vanished", False),
-        (PRESENT | {"Unknown": 1}, "6 joined, 1 of unknown presence", False),
         (PRESENT | {"Unknown": 6, "Silent": 1}, "1 of 6 have not logged in for an hour", True),
         ({"Silent": 1}, "1 of 6 have not logged in for an hour", True),
         ({}, "6 joined, none is silent", False),
