@@ -58,6 +58,7 @@ TESTS = {
     "caserver/server/daemon/* caserver/server/config/*": "cluster/saved_files* cluster/chosen_domain* fault/stop*",
     "caserver/server/audit/*": "cluster/audit*",
     "caserver/server/imports/*": "*/from_consul* cluster/release_samples*",
+    "caserver/server/api/http/front.py": "fault/vanished*",
     "caserver/server/ui/* caserver/*/page_files.py caserver/cli/ui* caserver/cli/failover.py": "e2e/page* e2e/ui_*",
     "caserver/*backup* caserver/*snapshot* caserver/*restor*": _BACKUPS,
     "caserver/*federation* caserver/*partner* caserver/*jwt* caserver/*bundle*": _PARTNERS,

@@ -385,7 +385,7 @@ COMMANDS = (
     ),
     acl_command(
         "hosts",
-        "List the hosts with their services, their state, and whether their agents are connected. Failing hosts come first. "
+        "List the hosts with their services, state and presence. Failing hosts come first. "
         "The list includes invited hosts that have not joined yet.",
         "hosts",
         _list_hosts,
