@@ -64,7 +64,7 @@ def revocation_blockers(report: Report, retry: Retry, *, force: bool) -> list[st
     if blockers["Unknown"]:
         found.append(f"It is unknown who else needs the old roots: {blockers['Unknown']}.")
     if found and force:
-        found.append(f"{_FORCE_COST}.")
+        found.append(f"-force does not wait for them. {_FORCE_COST}.")
     elif found:
         found = [
             "Services accept the stolen leaves as long as these holders block the revocation:",

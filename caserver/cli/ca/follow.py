@@ -22,6 +22,7 @@ from caserver.cli.ca.holders import (
     listed,
     persistently,
     status_of,
+    without_repeats,
 )
 from caserver.cli.colour import Colour, paint
 from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError
@@ -116,25 +117,27 @@ def _awaited(report: Report, *, skips_away: bool) -> Report:
     """Return the holders as a revocation lists them: with ``Skipped``, and without those that were cut off earlier."""
     if "Awaited" not in report:
         return report
-    cut_off = {
-        (holder["Service"], holder["Holder"])
-        for holder in report["CutOff"]["Named"]
-        if holder["Presence"] != "connected"
-    }
+    cut_off = _not_connected(report["CutOff"])  # a connected one can follow, so it is awaited
+    names = {(holder["Service"], holder["Holder"]) for holder in cut_off["Named"]}
     holders = [
         holder
         for holder in report["Holders"]
-        if not holder["IsVanished"] and (holder["Service"], holder["Holder"]) not in cut_off
+        if not holder["IsVanished"] and (holder["Service"], holder["Holder"]) not in names
     ]
     away = report["AwaitedAway"]
     skippable = [holder for holder in holders if holder["IsSkippable"] and holder["IsBehind"]]
     vanished = max(0, min(report["Blockers"]["Vanished"], away - len(skippable)))
-    found = {**report, "HoldersBehind": report["Awaited"], "Holders": holders, "Vanished": vanished}
+    found = {**report, "HoldersBehind": report["Awaited"], "Holders": holders, "CutOff": cut_off, "Vanished": vanished}
     if skips_away:
         found["Skipped"] = {"Total": away, "Vanished": vanished, "Named": skippable}
         found["Holders"] = [holder for holder in holders if holder not in skippable]
         found |= {"Vanished": 0, "AwaitedAway": 0}
     return found | {"Moving": min(report["Moving"], awaited_count(found))}
+
+
+def _not_connected(group: Report) -> Report:
+    others = [holder for holder in group["Named"] if holder["Presence"] != "connected"]
+    return {**group, "Named": others, "Total": group["Total"] - len(group["Named"]) + len(others)}
 
 
 def _result(report: Report, retry: Retry) -> list[str]:
@@ -143,7 +146,7 @@ def _result(report: Report, retry: Retry) -> list[str]:
     found = _summary(report, is_finished=is_finished)
     found += listed(behind, awaited_count(report), BEHIND, vanished=report.get("Vanished", 0))
     found += [f"It is unknown who else needs the old root: {report['Unknown']}."] if report["Unknown"] else []
-    found += left_out(report, ("Skipped", "CutOff"))
+    found = without_repeats(found + left_out(report, ("Skipped", "CutOff")))
     found += [warning(f"{check.result}; {check.remedy}.") for check in check_unattended(report)]
     return found if is_finished else [*found, _FOLLOW, *skip_advice(report.get("AwaitedAway", 0), retry)]
 

@@ -296,6 +296,17 @@ def left_out(report: Report, groups: Sequence[str] = ("Skipped", "CutOff", "Unve
     return found + (["For longer lists, run: caserver holders"] if is_cut else [])
 
 
+def without_repeats(paragraphs: Sequence[str]) -> list[str]:
+    """Leave out each line that an earlier paragraph has, so that several tables share their remedies."""
+    seen = set[str]()
+    found = []
+    for paragraph in paragraphs:
+        lines = [line for line in paragraph.splitlines() if line not in seen]
+        seen.update(lines)
+        found += ["\n".join(lines)] if lines else []
+    return found
+
+
 def named(group: Report, title: str) -> list[str]:
     """Like ``listed``, for a member of an answer with ``Total``, ``Vanished`` and ``Named``."""
     return _paragraphs(group["Named"], group["Total"], title, group["Vanished"], with_presence=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from caserver.cli.ca.blockers import Retry, revocation_blockers, ways_past
-from caserver.cli.ca.holders import BEHIND, Report, awaited_count, counts, left_out, listed, named
+from caserver.cli.ca.holders import BEHIND, Report, awaited_count, counts, left_out, listed, named, without_repeats
 from caserver.cli.ca.revoke_narrator import AT_START, is_withdrawn
 from caserver.cli.colour import Colour, paint
 from caserver.cli.output import counted, warning
@@ -48,7 +48,7 @@ def plan_text(report: Report, retry: Retry, *, force: bool) -> str:
     found += named(report["Skipped"], "Holder that is skipped")
     found += _pods(report)
     found += [f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]]
-    return "\n\n".join(found + revocation_blockers(report, retry, force=force))
+    return "\n\n".join(without_repeats(found + revocation_blockers(report, retry, force=force)))
 
 
 def result_text(report: Report, postponed: list[str], retry: Retry) -> str:
@@ -60,7 +60,7 @@ def result_text(report: Report, postponed: list[str], retry: Retry) -> str:
         colour = Colour.WARNING if report["Behind"] or report["Unknown"] or report["ValidUntil"] else Colour.GOOD
         details = _holders(report, "Holder that is cut off")
         details += [_CUT_OFF] if _has_cut_off(report) else []
-        details += left_out(report)
+        details = without_repeats(details + left_out(report))
     if is_released():
         return "\n\n".join([f"\n{_headline(report)}", *counts(report), *details, *_released_reminders(report)])
     lines = [warning(text) for text in _last_warnings(report, postponed)]

@@ -385,7 +385,7 @@ async def test_doctor_advises_a_limit_that_makes_a_revocation_fast(fleet, run):
         fleet.world.node.receipts.note(leaf, f"address {number}")
 
     (command,) = re.findall(
-        r"WARN revocation revoke would take about 4 min.*\n.*caserver (.*)", await run("connect ca doctor")
+        r"WARN revocation revoke would take about 5 min.*\n.*caserver (.*)", await run("connect ca doctor")
     )
     await run(command)
 

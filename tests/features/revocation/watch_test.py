@@ -158,7 +158,8 @@ def test_a_plan_has_the_line_that_gets_past_its_blockers(server, capsys, blocker
 
 
 def test_failing_holders_come_first_and_vanished_ones_share_a_line(server, capsys):
-    server.answers(json.dumps(DONE | blocked_by(AWAY, AWAY | {"Service": "db"}, FAILING, vanished=150)))
+    earlier = {"CutOff": group(holder("old", "Away"))}
+    server.answers(json.dumps(DONE | blocked_by(AWAY, AWAY | {"Service": "db"}, FAILING, vanished=150) | earlier))
 
     assert revoke(server, "-continue", "-force") == 0
 
