@@ -5,31 +5,43 @@ import re
 import shutil
 import socket
 import subprocess
+import time
 from datetime import UTC, datetime
+from pathlib import Path
 
 import jwt
 import pytest
 
 from caserver.cli import main
+from caserver.pki.host_proof import make_proof
+from tests.features.post_quantum.rig import key_of
 from tests.releases.samples import (
     BUILTIN,
     DEVICE,
     FEDERATED,
     FIRST_CLUSTER,
+    MACHINES,
     PARTNER,
     PARTNER_PORT,
+    POST_QUANTUM,
     REMOVALS,
     SAMPLES,
+    WITHDRAWN,
+    Sample,
     address_of,
 )
 from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.builders import jwts
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.judges.paths import verify_chain
+from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import (
     CONFIGURATION,
     MANAGEMENT,
     Cluster,
+    Node,
+    Reply,
     agent_command,
     dies_with_us,
     free_ports,
@@ -215,3 +227,66 @@ def test_a_server_continues_with_its_keys_in_a_device(sample, tmp_path):
 
         chain = company.sign(sample.facts["csr"]) + company.pem
         assert node.put("/v1/connect/ca/install-chain", chain, token=MANAGEMENT).json()["Effect"] == "rotate"
+
+
+def join_machine(node: Node, name: str) -> Reply:
+    now = int(time.time())
+    token = jwts.sign(jwts.claims_at(now, machine=name))
+    joining = {"Proof": make_proof(private_key("ec-256-b"), now), "AuthMethod": "cloud", "BearerToken": token}
+    return node.request("POST", "/v1/acl/join", joining)
+
+
+@pytest.mark.parametrize("sample", MACHINES, ids=str)
+def test_a_server_opens_its_sealed_secret_and_continues_with_machines_and_bars(sample: Sample, tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    (root,) = (listed["RootCert"] for listed in sample.facts["roots"]["Roots"] if listed["Active"])
+    host = tmp_path / "silent"
+    (tmp_path / "jwt").write_text(jwts.sign(jwts.claims_at(time.time(), machine=host.name)))
+    secret_file = Path(shutil.copy(sample.path / "cluster_secret", tmp_path))
+    secret_file.chmod(0o600)
+    settings = {
+        "tls": {"auto": True},
+        "cluster_secret_file": str(secret_file),
+        "cluster_secret_seal": sample.key_service(tmp_path / "service").commands,
+    }
+    with Cluster(tmp_path, sample.names, settings=settings) as cluster:
+        (node,) = cluster
+        node.extra = [f"-https-port={port}"]
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+        assert_signs_with_acls(node, sample)
+
+        with WorkloadAgent(host, *copied_host(sample, host, port), f"-jwt-file={tmp_path}/jwt"):
+            await_leaf(host, root)
+        assert sample.facts["hosts"]["silent"] in node.get("/v1/acl/hosts", token=MANAGEMENT).text
+
+        assert node.put("/v1/snapshot", (sample.path / "before.snap").read_bytes(), token=MANAGEMENT).status == 200
+        assert [join_machine(node, name).status for name in ("stolen", "barred", "readmitted")] == [403, 403, 200]
+
+
+@pytest.mark.parametrize("sample", WITHDRAWN, ids=str)
+def test_a_host_that_has_missed_a_withdrawal_drops_the_root_after_the_upgrade(sample: Sample, tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    (root,) = sample.facts["roots"]["Roots"]
+    host = tmp_path / "host"
+    with with_https(sample, tmp_path, sample.names, port) as cluster:
+        (node,) = cluster
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+        assert node.put("/v1/operator/upgrade/finish", token=MANAGEMENT).status == 200
+
+        with WorkloadAgent(host, *copied_host(sample, host, port)):
+            await_leaf(host, root["RootCert"])
+
+    assert (host / "web/roots.pem").read_text() == root["RootCert"]
+
+
+@pytest.mark.parametrize("sample", POST_QUANTUM, ids=str)
+def test_a_server_continues_with_its_mldsa_root(sample: Sample, tmp_path: Path) -> None:
+    with Cluster(tmp_path, sample.names) as cluster:
+        (node,) = cluster
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+
+        assert_signs_with_acls(node, sample)
+        assert key_of(node.get(LEAF, token=MANAGEMENT).json()["CertPEM"]) == ("mldsa", 44)

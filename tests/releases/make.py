@@ -3,6 +3,7 @@
 PROGRAM is the installed ``caserver`` of that release. It writes every file, and ``facts.json`` holds its answers. All keys and
 tokens in the samples exist only for these tests. Never make the samples of a release again. The programs run with their
 clock set back to 2024, because a host cannot log in before the time of its sample. Only OpenBao keeps the real time.
+For ML-DSA, PROGRAM needs a Python with OpenSSL 3.5 or later, such as that of ``scripts/new-openssl``.
 """
 
 import json
@@ -17,7 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.releases.samples import PARTNER, PARTNER_PORT, address_of
+from tests.testkit.builders import jwts
 from tests.testkit.builders.company import Company
+from tests.testkit.doubles.key_service import KeyService
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     CONFIGURATION,
@@ -28,6 +31,7 @@ from tests.testkit.processes.cluster import (
     keygen,
     wait_for,
 )
+from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs import openbao
 from tests.testkit.programs.softhsm import SoftHSM
 from tests.testkit.rigs.nodes import operator_root
@@ -308,7 +312,10 @@ def revoke(release):
     """Revoke a token, a service and a host. Shorten the chains, but withdraw no root."""
     for query in (f"accessor-id={release.facts['tokens']['db']['AccessorID']}", "service=api", "host=stolen"):
         release.ask("PUT", f"{CA}/revoke?{query}")
+    shorten(release)
 
+
+def shorten(release: Release) -> None:
     def is_shortened():
         release.last.put(f"{CA}/revoke?step=shorten&force", token=MANAGEMENT)
         return not release.active_root()["IntermediateCerts"] or None
@@ -338,6 +345,123 @@ def device(release):
     shutil.copytree(hsm.tokens, release.out / "tokens")
 
 
+def machines(release: Release) -> None:
+    """A single server with a sealed secret, machines and bars. A revocation has rotated, and waits for the machine ``silent``.
+
+    ``host`` and ``silent`` are the ``state_dir`` of two machines, and ``host`` has a check. ``service.key`` is the key of the
+    key service that opens ``cluster_secret``. ``before.snap`` is older than the bars.
+    """
+    seal(release)
+    for method, config in (("cloud", jwts.config(MachineClaim="machine")), ("logins", jwts.config())):
+        release.ask("PUT", "/v1/acl/auth-method", {"Name": method, "Type": "jwt", "Config": config})
+        release.type(f"binding-rules create -method={method} -bind-name=web")
+    (release.directory / "cloud.machine").write_text(release.type("invite -method=cloud"))
+    for name in ("host", "silent", "stolen", "dismissed"):
+        with machine(release, name):
+            pass
+    with machine(release, "left", "-ephemeral") as agent:
+        agent.stop()
+    hosts = release.ask("GET", "/v1/acl/hosts").json()
+    release.facts["hosts"] = {host["Name"].removeprefix("cloud-"): host["ID"] for host in hosts}
+    (release.out / "before.snap").write_bytes(release.ask("GET", "/v1/snapshot").body)
+
+    release.type("hosts delete -rejoin cloud-dismissed")
+    for name in ("barred", "readmitted"):
+        release.type(f"barred add -method=cloud {name}")
+    release.type("readmit readmitted")
+    for query in (f"accessor-id={log_in(release, 'logins', sub='thief')}&bar", "host=cloud-stolen"):
+        release.ask("PUT", f"{CA}/revoke?{query}")
+    release.facts["login"] = log_in(release, "cloud", machine="honest")
+    (unused_port,) = free_ports(1)
+    with machine(release, "host", f"-check=127.0.0.1:{unused_port}"):
+        release.await_file("host/state", lambda state: any(leaf["chain"][1:] for leaf in state["leaves"].values()))
+        wait_for("the file of the check", lambda: next(release.out.glob("host/state*checked*"), None))
+    for name in ("stolen", "dismissed", "left"):
+        shutil.rmtree(release.out / name)
+    for service in ("web", "api"):
+        release.serve(service)
+    release.record()
+    release.store()
+
+
+def move_secret(release: Release, file: Path, **settings: object) -> None:
+    """Stop a single server, and move its own secret out of its ``data_dir``."""
+    node = release.last
+    release.stop(node)
+    shutil.move(node.data_dir / "cluster_secret", file)
+    release.facts["secret"] = file.read_text().strip()
+    settings["cluster_secret_file"] = str(file)
+    node.config_file.write_text(json.dumps(json.loads(node.config_file.read_text()) | settings))
+
+
+def seal(release: Release) -> None:
+    service = KeyService(release.directory / "service")
+    shutil.copy(service.directory / "key", release.out / "service.key")
+    move_secret(release, release.out / "cluster_secret", cluster_secret_seal=service.commands)
+    release.type(f"secret seal -no-reload -config-file={release.last.config_file}")
+    release.start_ready()
+
+
+def machine(release: Release, name: str, *options: str) -> WorkloadAgent:
+    """Return the agent of a machine that joins with a JWT; its ``state_dir`` is the folder ``name``."""
+    directory = Path(tempfile.mkdtemp(dir=release.directory))
+    (directory / "jwt").write_text(jwts.sign(jwts.claims_at(release.clock.now(), machine=name)))
+    joining = f"-join-file={release.directory}/cloud.machine", f"-jwt-file={directory}/jwt"
+    return WorkloadAgent(directory, *release._agent(name)[1:], *joining, *options, program=release.program)
+
+
+def log_in(release: Release, method: str, **claims: str) -> str:
+    """Return the accessor ID of a new login."""
+    login = {"AuthMethod": method, "BearerToken": jwts.sign(jwts.claims_at(release.clock.now(), **claims))}
+    return release.last.request("POST", "/v1/acl/login", login).json()["AccessorID"]
+
+
+def withdrawn(release: Release) -> None:
+    """A single server that began from a backup. A revocation has withdrawn the old root, and is still open.
+
+    ``host`` is the ``state_dir`` of a host that was killed just before the withdrawal, so it still trusts that root.
+    """
+    backup = release.directory / "inherited.snap"
+    backup.write_bytes(release.ask("GET", "/v1/snapshot").body)
+    move_secret(release, release.directory / "cluster_secret")
+    release.last.wipe()
+    release.last.extra = [f"-restore={backup}"]
+    (release.out / "audit.log").unlink()
+    release.start_ready()
+
+    release.facts["first"] = release.active_root()
+    release.facts["hosts"] = {name: release.join(name, f"-host-name={name}") for name in ("host", "stolen")}
+    shutil.rmtree(release.out / "stolen")
+    with release.agent("host", *release._agent("host"), "-exec=true"):
+        release.ask("PUT", f"{CA}/revoke?host=stolen")
+        await_holders(release)
+        shorten(release)
+        await_holders(release)
+    release.ask("PUT", f"{CA}/revoke?step=withdraw")
+    for service in ("web", "api"):
+        release.serve(service)
+    release.record()
+    release.store()
+
+
+def await_holders(release: Release) -> None:
+    wait_for("the holders", lambda: release.ask("PUT", f"{CA}/revoke").json()["MayWithdraw"] or None, poll=1)
+
+
+def post_quantum(release: Release) -> None:
+    """A single server that has moved to an ML-DSA root and ML-DSA leaves. The service ``api`` has a key type of its own.
+
+    ``host`` is the ``state_dir`` of a host with an ML-DSA key.
+    """
+    release.type("config set PrivateKeyType=mldsa PrivateKeyBits=65 LeafKeyType=mldsa-65 -allow-unchecked")
+    release.type("services set api -key-type=mldsa-44 -allow-unchecked")
+    release.join("host")
+    for service in ("web", "api"):
+        release.serve(service)
+    release.record()
+    release.store()
+
+
 def main(program, commit):
     three, (port,) = ("n1", "n2", "n3"), free_ports(1)
     names = dict.fromkeys(("leaf_dns_names", "leaf_common_name"), "{service}.mesh")
@@ -347,6 +471,9 @@ def main(program, commit):
         (removals, three, {"https": port}),
         (federated, ("n1",), {"https": port, "ca_config": {"trust_domain": "us.example", **names, **LASTING}}),
         (device, ("n1",), {}),
+        (machines, ("n1",), {"https": port, "ca_config": LASTING}),
+        (withdrawn, ("n1",), {"https": port, "ca_config": LASTING}),
+        (post_quantum, ("n1",), {"https": port, "ca_config": LASTING}),
     )
     with tempfile.TemporaryDirectory() as scratch:
         clock = MovedClock(Path(scratch))

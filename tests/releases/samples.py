@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 from caserver.server.keys.keyring import Keyring, decode_secret
+from tests.testkit.doubles.key_service import KeyService
 from tests.testkit.doubles.memory_disk import MemoryDisk
 
 FOLDER = Path(__file__).parent
@@ -37,6 +38,12 @@ class Sample:
             disk.replace(name, content)
         return disk
 
+    def key_service(self, directory: Path) -> KeyService:
+        """Return the key service that opens the sealed file ``cluster_secret``."""
+        service = KeyService(directory)
+        (directory / "key").write_bytes((self.path / "service.key").read_bytes())
+        return service
+
     def export(self, node: str) -> bytes:
         return (self.path / f"{node}.export").read_bytes()
 
@@ -46,4 +53,7 @@ BUILTIN, VAULT, REMOVALS, FEDERATED, DEVICE = (
     [each for each in SAMPLES if each.path.name == story]
     for story in ("builtin", "vault", "removals", "federated", "device")
 )
+MACHINES = [sample for sample in SAMPLES if sample.path.name == "machines"]
+WITHDRAWN = [sample for sample in SAMPLES if sample.path.name == "withdrawn"]
+POST_QUANTUM = [sample for sample in SAMPLES if sample.path.name == "post_quantum"]
 FIRST_CLUSTER, FIRST_SINGLE = Sample(FOLDER / "8dec811/builtin"), Sample(FOLDER / "8dec811/vault")

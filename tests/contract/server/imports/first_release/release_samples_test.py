@@ -3,6 +3,7 @@
 import json
 import shutil
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from caserver.client.host_keys import read_key
 from caserver.client.state_file import read_state
 from caserver.common.text.fields import Secret
 from caserver.host.workload.files import is_applied, is_unchanged, read_files, read_foreign, roots_change
+from caserver.host.workload.given import given_files, read_given
 from caserver.host.workload.settings import Workload
 from caserver.pki.host_proof import checked_proof, make_proof
 from caserver.pki.keys import load_private_key, public_key_der
@@ -31,7 +33,20 @@ from caserver.server.state.machine.ledger import leaves
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.acl import ACLMode, Grant
 from caserver.server.state.stored.jwt_issuer import key_purpose
-from tests.releases.samples import BUILTIN, DEVICE, FEDERATED, REMOVALS, SAMPLES, VAULT
+from caserver.server.state.stored.model import CAState, HeldBatch
+from tests.features.post_quantum.rig import key_of
+from tests.releases.samples import (
+    BUILTIN,
+    DEVICE,
+    FEDERATED,
+    MACHINES,
+    POST_QUANTUM,
+    REMOVALS,
+    SAMPLES,
+    VAULT,
+    WITHDRAWN,
+    Sample,
+)
 from tests.testkit.builders.formats import open_stored
 from tests.testkit.builders.opened_keys import open_root_key, stored_text
 from tests.testkit.judges.invariants import verifies
@@ -39,6 +54,9 @@ from tests.testkit.keys import key_pem
 from tests.testkit.programs.openbao import ROOT_TOKEN
 
 DENY = ACLSettings(enabled=True, default_allow=False)
+VERSIONS = {"f4e6f40e": "0.3.0", "5eabc7d1": "0.4.0"}
+
+Read = Callable[[Sample], CAState]
 
 
 def from_directory(sample):
@@ -162,7 +180,7 @@ class TestFederated:
         assert (list(state.grants.freed), list(state.grants.renewals)) == ([("former.example", "web")], ["web"])
         assert (group.name, group.uses, host.name.partition("-")[0]) == ("web", 1, "web")
         assert [each.name for each in host.claims] == ["192.0.2.1"]
-        assert {each.release for each in host.contacts} == {"0.3.0"}
+        assert {each.release for each in host.contacts} == {VERSIONS[sample.path.parent.name]}
 
     def test_the_revocation_stays_unfinished(self, sample, read):
         state, token, host = read(sample), sample.facts["tokens"]["db"]["AccessorID"], sample.facts["hosts"]["stolen"]
@@ -222,6 +240,85 @@ def test_the_names_of_keys_in_a_device_stay(sample, read):
     assert sorted(each.key_name.label for each in (state.active_root, state.pending_key)) == facts["labels"]
     assert state.removals.destroyed_keys == (facts["destroyed"],)
     assert state.pending_key.csr.strip() == facts["csr"].strip()
+
+
+@pytest.mark.parametrize("sample", MACHINES, ids=str)
+@from_each_file
+class TestMachines:
+    def test_machines_and_logins_keep_their_claims(self, sample: Sample, read: Read) -> None:
+        acl = read(sample).acl
+        machines = {host.principal.value: host for host in acl.hosts.values() if host.principal}
+        login = acl.tokens[sample.facts["login"]]
+
+        assert {name: host.id for name, host in machines.items()} == {
+            name: sample.facts["hosts"][name] for name in ("host", "silent", "left")
+        }
+        assert [name for name, host in machines.items() if host.kept_until] == ["left"]
+        assert (login.subject_claim, login.subject) == ("machine", "honest")
+
+    def test_bars_and_the_times_of_edits_stay(self, sample: Sample, read: Read) -> None:
+        state = read(sample)
+        bars = state.removals.bars
+
+        assert {(principal.claim, principal.value): bar.readmitted_at is None for principal, bar in bars.items()} == {
+            ("sub", "thief"): True,
+            ("machine", "stolen"): True,
+            ("machine", "barred"): True,
+            ("machine", "readmitted"): False,
+        }
+        assert 0 < sample.facts["at"] - state.edits.latest["auth-method/cloud"] < 60
+
+    def test_the_open_revocation_keeps_its_holders(self, sample: Sample, read: Read) -> None:
+        state = read(sample)
+        hosts = sample.facts["hosts"]
+        login, machine = state.revocation.stolen
+        batches = [leaf.batch for leaf in leaves(state.ledger) if isinstance(leaf.batch, HeldBatch)]
+
+        def roots_of(name: str) -> set[str]:
+            return {batch.root_id for batch in batches if f"host {hosts[name]} " in batch.holders[0]}
+
+        assert (state.revocation.is_open, login.login.value, machine.id) == (True, "thief", hosts["stolen"])
+        (old_root,) = roots_of("silent")
+        assert old_root in state.revocation.root_ids
+        assert roots_of("host") == {old_root, state.active_root.id}
+
+
+@pytest.mark.parametrize("sample", MACHINES, ids=str)
+def test_a_check_keeps_the_leaves_that_its_program_was_given(sample: Sample, tmp_path: Path) -> None:
+    state_file = shutil.copytree(sample.path / "host", tmp_path / "host") / "state"
+
+    first, *_ = read_given(given_files(Workload(service="web"), state_file))
+
+    assert verifies(first.leaf.chain_pem, {root["RootCert"] for root in sample.facts["roots"]["Roots"]})
+
+
+@pytest.mark.parametrize("sample", WITHDRAWN, ids=str)
+@from_each_file
+def test_an_inheritance_and_a_revocation_that_is_open_after_its_withdrawal_stay(sample: Sample, read: Read) -> None:
+    state = read(sample)
+
+    assert (state.revocation.is_open, state.revocation.root_ids) == (True, (sample.facts["first"]["ID"],))
+    assert [root.id for root in state.roots] == [sample.facts["roots"]["ActiveRootID"]]
+    assert state.inheritance.index == state.restored_index > 0
+
+
+@pytest.mark.parametrize("sample", POST_QUANTUM, ids=str)
+@from_each_file
+def test_an_mldsa_root_keeps_its_key_and_leaves_keep_their_key_types(sample: Sample, read: Read) -> None:
+    state = read(sample)
+    certificate = x509.load_pem_x509_certificate(state.active_root.pem.encode())
+
+    assert state.active_root.key_type == "mldsa"
+    assert CASeals(sample.keyring).open_root_key(state.active_root).public_key() == certificate.public_key()
+    assert state.configuration.stored.effective.leaf_key_type == "mldsa-65"
+    assert dict(state.grants.key_types) == {"api": "mldsa-44"}
+
+
+@pytest.mark.parametrize("sample", POST_QUANTUM, ids=str)
+def test_the_state_file_of_a_host_keeps_its_mldsa_leaf(sample: Sample, tmp_path: Path) -> None:
+    saved = read_state(Path(shutil.copy(sample.path / "host/state", tmp_path)))
+
+    assert key_of(saved.leaves["web"].chain_pem) == ("mldsa", 65)
 
 
 @samples_with("backup.snap")
