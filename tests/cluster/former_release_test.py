@@ -1,8 +1,9 @@
-"""Real servers and agents of the former release beside those of this one. ``upgrade_test`` has the earlier releases."""
+"""Real servers and agents of releases 0.3.0 and 0.4.0 beside those of this one. ``upgrade_test`` has the earlier releases."""
 
 import json
 from contextlib import ExitStack
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
@@ -19,6 +20,7 @@ from tests.cluster.upgrade_test import (
     level,
     read,
     send_snapshot,
+    start,
     write,
 )
 from tests.sim.mesh.verifiers import from_pem
@@ -28,12 +30,16 @@ from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     MANAGEMENT,
     Cluster,
+    Node,
     wait_for,
 )
 from tests.testkit.processes.other_releases import (
     FORMER,
     FORMER_LEVEL,
     FORMER_VERSION,
+    THIRD,
+    THIRD_LEVEL,
+    THIRD_VERSION,
     installed,
     prefix,
 )
@@ -41,21 +47,88 @@ from tests.testkit.rigs.nodes import operator_root
 
 
 @pytest.fixture(scope="module")
-def former(tmp_path_factory):
+def third(tmp_path_factory):
+    return installed(THIRD, tmp_path_factory.mktemp("third"))
+
+
+@pytest.fixture(scope="module")
+def former(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     return installed(FORMER, tmp_path_factory.mktemp("former"))
 
 
-def test_a_cluster_of_the_former_release_is_upgraded_in_the_middle_of_a_revocation(tmp_path, former):
+def steal_leaf(cluster: Cluster, name: str, program: dict[str, str]) -> str:
+    """Join a host, kill its agent, and return its leaf."""
+    with joined_agent(cluster, cluster.directory / name, program, HostName=name):
+        return (cluster.directory / name / "files/cert.pem").read_text()
+
+
+def check_revocation(asked: Node, name: str, stolen: str, program: dict[str, str]) -> None:
+    """Revoke a host. When the command ends, the agents ``old`` and ``new`` must have dropped the root of its leaf."""
+    printed = cli(asked, f"revoke -host={name} -settle=0s", program=program)
+
+    assert f"Revoked: host {name}. Services refuse the stolen leaves" in printed
+    (root,) = (listed["RootCert"] for listed in read(asked, ROOTS)["Roots"])
+    assert not verifies(stolen, {root})
+    for files in (asked.directory / "old/files", asked.directory / "new/files"):
+        assert (files / "roots.pem").read_text() == root
+        assert verifies((files / "cert.pem").read_text(), {root})
+
+
+def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_former_release(
+    tmp_path: Path, former: dict[str, str]
+) -> None:
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(former)
+        cluster.start_ready()
+        agents = [
+            stack.enter_context(joined_agent(cluster, tmp_path / name, program, HostName=name))
+            for name, program in (("old", former), ("new", CURRENT))
+        ]
+
+        assert cluster.stop(n1) == 0
+        start(cluster, n1, CURRENT)
+        # The release changes from the command to the server that it asks, and again from there to the leader.
+        for name, program, asked, leader in (("first", former, n1, n2), ("second", CURRENT, n2, n1)):
+            lead(cluster, leader)
+            refusal = cli(asked, "operator upgrade finish", code=1, program=program)
+            assert f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}" in refusal
+            check_revocation(asked, name, steal_leaf(cluster, name, program), program)
+            for command in ("status", "doctor", "hosts"):
+                cli(asked, command, program=program)
+        # A withdrawal causes a snapshot, at which a follower stops if its state has other bytes than the leader's.
+        assert all("wrote a snapshot" in node.log for node in cluster)
+
+        for node in (n2, n3):
+            assert cluster.stop(node) == 0
+            start(cluster, node, CURRENT)
+        assert level(n3) == FORMER_LEVEL
+        assert f"Cluster level {HIGHEST_LEVEL};" in cli(n3, "upgrade finish", program=former)
+        check_revocation(n3, "third", steal_leaf(cluster, "third", former), former)
+        for command in ("status", "doctor", "hosts"):
+            cli(n3, command, program=former)
+
+        assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
+        assert not [agent.log for agent in agents if "Traceback" in agent.log]
+        cluster.stop(n3)
+        n3.prefix = prefix(former)
+        cluster.start(n3)
+        assert n3.exit_code() == 1
+        assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
+
+
+def test_a_cluster_of_the_third_release_is_upgraded_in_the_middle_of_a_revocation(tmp_path, third):
     connect, services = {"ca_config": {"csr_max_per_second": 0}}, [tmp_path / name / "files" for name in ("old", "new")]
     partner = operator_root("ec-256", trust_domain="eu.example", start=datetime.now(UTC))["RootCert"]
     (tmp_path / "partner.pem").write_text(partner)
     with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as agents:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.prefix = prefix(third)
         cluster.start_ready()
         write(n1, "/v1/connect/ca/jwt-issuer", {})
-        for name, program in (("old", former), ("new", CURRENT), ("stolen", former)):
+        for name, program in (("old", third), ("new", CURRENT), ("stolen", third)):
             write(n1, f"/v1/connect/ca/service/{name}", {"DNSNames": [f"{name}.org"]})
             agents.enter_context(joined_agent(cluster, tmp_path / name, program, HostName=name))
         stolen = (tmp_path / "stolen/files/cert.pem").read_text()
@@ -66,18 +139,18 @@ def test_a_cluster_of_the_former_release_is_upgraded_in_the_middle_of_a_revocati
             for leader, asked in ((n2, n1), (n1, n2)):
                 lead(cluster, leader)
                 refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
-                assert f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}" in refused.text
+                assert f"upgrade n2 ({THIRD_VERSION}), n3 ({THIRD_VERSION}); then {FINISH}" in refused.text
                 assert len(write(asked, "/v1/connect/ca/revoke").json()["RootIDs"]) == 1
                 assert write(asked, "/v1/connect/ca/jwt", {"Service": "new", "Audiences": ["old"]}).json()["Token"]
                 traffic.flows()
-            send_snapshot(traffic, n2, former)  # n3 stops here if its state has other bytes than the leader's
+            send_snapshot(traffic, n2, third)  # n3 stops here if its state has other bytes than the leader's
             traffic.replace(n2, CURRENT)
             traffic.replace(n3, CURRENT)
-            assert level(n3) == FORMER_LEVEL
+            assert level(n3) == THIRD_LEVEL
             assert write(n3, "/v1/operator/upgrade/finish").json()["Level"] == HIGHEST_LEVEL
             traffic.flows()
 
-        cli(n3, "connect ca revoke -host=stolen -settle=1s", program=former)
+        cli(n3, "connect ca revoke -host=stolen -settle=1s", program=third)
         (root,) = (each["RootCert"] for each in read(n3, ROOTS)["Roots"])
         source = f"-profile=file -trust-domain=eu.example -bundle={tmp_path}/partner.pem"
         cli(n3, f"connect ca partner add -service=old -service=new {source}")
@@ -89,18 +162,18 @@ def test_a_cluster_of_the_former_release_is_upgraded_in_the_middle_of_a_revocati
         assert not verifies(stolen, {root})
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
         cluster.stop(n3)
-        n3.prefix = prefix(former)
+        n3.prefix = prefix(third)
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
 
 
-def test_the_commands_after_a_theft_work_with_servers_of_the_former_release(tmp_path, former):
+def test_the_commands_after_a_theft_work_with_servers_of_the_third_release(tmp_path, third):
     partner = operator_root("ec-256", trust_domain="eu.example", start=datetime.now(UTC))["RootCert"]
     (tmp_path / "token").write_text(MANAGEMENT)
     with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
         (node,) = cluster
-        node.prefix = prefix(former)
+        node.prefix = prefix(third)
         cluster.start_ready()
         wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
         write(node, "/v1/connect/ca/partners", {"TrustDomain": "eu.example", "Profile": "file", "Bundle": partner})
@@ -116,7 +189,7 @@ def test_the_commands_after_a_theft_work_with_servers_of_the_former_release(tmp_
         assert node.get("/v1/acl/tokens", token=planted["SecretID"]).status == 403
 
 
-def test_one_server_seals_its_secret_beside_the_former_release_which_never_takes_the_sealed_form(tmp_path, former):
+def test_one_server_seals_its_secret_beside_the_third_release_which_never_takes_the_sealed_form(tmp_path, third):
     service, file = KeyService(tmp_path / "service"), tmp_path / "cluster_secret"
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
         n1, n2, n3 = cluster
@@ -124,7 +197,7 @@ def test_one_server_seals_its_secret_beside_the_former_release_which_never_takes
         file.write_text(settings.pop("cluster_secret"))
         settings["cluster_secret_file"] = str(file)
         n1.config_file.write_text(json.dumps(settings))
-        n3.prefix = prefix(former)
+        n3.prefix = prefix(third)
         cluster.start_ready()
         lead(cluster, n3)
 
@@ -132,8 +205,8 @@ def test_one_server_seals_its_secret_beside_the_former_release_which_never_takes
         cli(n1, f"secret seal -no-reload -config-file={n1.config_file}")
         service.before("open", DOWN)
         assert "Not in force: cluster_secret" in cli(n1, "reload")
-        assert level(n2) == FORMER_LEVEL
-        for asked, program in ((n2, CURRENT), (n3, former)):
+        assert level(n2) == THIRD_LEVEL
+        for asked, program in ((n2, CURRENT), (n3, third)):
             assert "SecretNotOpened: n1 could not open" in cli(asked, "connect ca doctor", code=1, program=program)
         service.before("open", "")
         cluster.stop(n1)
@@ -141,4 +214,4 @@ def test_one_server_seals_its_secret_beside_the_former_release_which_never_takes
         cluster.wait_ready()
 
         n1.config_file.write_text(json.dumps(settings))
-        assert "cluster_secret_file: not base64" in cli(n1, f"validate {n1.config_file}", code=1, program=former)
+        assert "cluster_secret_file: not base64" in cli(n1, f"validate {n1.config_file}", code=1, program=third)

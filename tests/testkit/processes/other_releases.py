@@ -13,7 +13,12 @@ from tests.testkit.processes.cluster import ROOT
 
 OLDEST, OLDEST_VERSION = "41916ca", "0.1.0"  # the first release that can run beside this one
 SECOND, SECOND_VERSION, SECOND_LEVEL = "466be13d", "0.2.0", 2
-FORMER, FORMER_VERSION, FORMER_LEVEL = "f4e6f40e", "0.3.0", 3
+THIRD = "f4e6f40e"
+THIRD_VERSION = "0.3.0"
+THIRD_LEVEL = 3
+FORMER = "5eabc7d1"
+FORMER_VERSION = "0.4.0"
+FORMER_LEVEL = 4
 
 
 def installed(commit: str, directory: Path) -> dict[str, str]:
