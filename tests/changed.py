@@ -74,6 +74,7 @@ TESTS = {
     "caserver/pki/*": f"{_MESH} fault/company_root* e2e/fortnight*",
     "caserver/cli/* caserver/commands.py": "cluster/manual* cluster/guides* cluster/tutorial* cluster/doctor* e2e/story*",
     "caserver/cli/* caserver/server/authority/initialization.py": "cluster/first_root*",
+    "caserver/cli/* caserver/commands.py caserver/server/api/documents/* caserver/*revo*": "releases/outputs*",
     "caserver/*revo*": "cluster/former_release*",
     "caserver/cli/causes.py": "cluster/older_server*",
     "caserver/cli/* caserver/common/* caserver/*/factory.py caserver/*/registry.py": "e2e/start_up*",
