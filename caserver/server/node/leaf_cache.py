@@ -33,16 +33,19 @@ from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.pki.spiffe import check_service_name
-from caserver.server.acl.permissions import SERVICE_WRITE, Caller, Permission
+from caserver.server.acl.permissions import SERVICE_WRITE, Caller
+from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN
 from caserver.server.node.gate import CATCH_UP, NodeGate
 from caserver.server.node.held_chains import HeldChains, cut_at, joined, split
+from caserver.server.node.leaf_entries import Entry, Held
 from caserver.server.node.leaf_requests import LeafRequests, NewLeaf, fail
 from caserver.server.node.receipts import Receipts
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log, passed
 from caserver.server.state.machine.claims import NO_GRANTS, changed_services, grants_of
+from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.denial import denial
 from caserver.server.state.views.leaf_contents import OUTDATED, has_revisions, revision_for
@@ -50,7 +53,6 @@ from caserver.server.state.views.lifecycle import epoch, renew_at
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import LAST_MINUTES
 
-LAST_TENTH = 0.9  # of its lifetime, after which a reader waits for the renewal
 WAIT_MAX = 600.0  # seconds that a blocking read waits by default
 RENEWALS_MAX = 8  # at once in the background; after an election, all of them reach the new leader together
 _LATE = 1.0  # seconds after which a renewal is planned anew, so that not all of them follow when the leader is back
@@ -74,45 +76,6 @@ class CachedLeaf:
     index: int  # of the latest change of leaf or chain
     asked_for: Caller | None = field(default=None, repr=False, compare=False)  # the caller that the leader has checked
     memo: dict[bool, object] = field(default_factory=dict, repr=False, compare=False)  # rendered answers, for the API
-
-
-@dataclass(slots=True, eq=False)
-class _Held:
-    leaf: IssuedLeaf
-    rest: str  # as of ``split``; with it, no rendered answer is kept
-    key_pem: str = field(repr=False)
-    received: float  # monotonic
-    last_tenth: float  # of its lifetime; wall clock, epoch seconds
-    index: int  # as in ``CachedLeaf``
-    cut_at: float  # wall clock; when the chain must lose a link
-    asked_for: Caller = field(repr=False)
-    roots_index: int = -1  # for which the chain was checked
-    memo: dict[bool, object] = field(default_factory=dict, repr=False)
-
-    @classmethod
-    def of(cls, new: NewLeaf, entry: _Entry, received: float) -> _Held:
-        leaf, before = new.leaf, entry.held
-        last_tenth = leaf.not_before + LAST_TENTH * (leaf.not_after - leaf.not_before)
-        index = max(leaf.index, before.index + 1 if before else 0)
-        return cls(*split(leaf), new.key_pem, received, last_tenth, index, cut_at(leaf), entry.asked_for)
-
-
-@dataclass(slots=True, eq=False)
-class _Entry:
-    """One service."""
-
-    service: str
-    permission: Permission  # of its readers
-    caller: Caller  # the last reader; renewals use its token
-    asked_for: Caller  # the caller in the latest request to the leader
-    last_read: float  # monotonic
-    creator: str  # name of the first reader
-    held: _Held | None = None
-    renew_at: float = 0.0  # wall clock, epoch seconds
-    retry_at: float = -math.inf  # monotonic; after a failure, no reader waits for another attempt before this
-    waiting: list[asyncio.Future[_Held]] | None = None  # for the request in progress; None if there is none
-    readers: dict[object, Caller] = field(default_factory=dict)  # by call in progress
-    renewed: asyncio.Event | None = None  # only while readers wait for a newer leaf
 
 
 class LeafCache:
@@ -150,10 +113,10 @@ class LeafCache:
         self._clock_fault = clock_fault
         self._delivering = delivering
         self._delivered = delivered
-        self._entries: OrderedDict[str, _Entry] = OrderedDict()  # least recently read first
+        self._entries: OrderedDict[str, Entry] = OrderedDict()  # least recently read first
         self._created = Counter[str]()  # entries by creator
-        self._spare: OrderedDict[str, _Entry] = OrderedDict()  # oldest first
-        self._due: list[tuple[float, int, _Entry]] = []  # heap by time; see _is_current_item
+        self._spare: OrderedDict[str, Entry] = OrderedDict()  # oldest first
+        self._due: list[tuple[float, int, Entry]] = []  # heap by time; see _is_current_item
         self._window = RENEW_WINDOW_MIN  # seconds over which leaves move to the present CA epoch
         self._chains = HeldChains()
         self._planned_with = -math.inf  # highest lead of the wall clock over the monotonic one in any plan
@@ -230,7 +193,7 @@ class LeafCache:
 
     # -- reading
 
-    async def _read_for(self, caller: Caller, entry: _Entry, read: Callable[[], Awaitable[CachedLeaf]]) -> CachedLeaf:
+    async def _read_for(self, caller: Caller, entry: Entry, read: Callable[[], Awaitable[CachedLeaf]]) -> CachedLeaf:
         while True:
             try:
                 return await read()
@@ -254,7 +217,7 @@ class LeafCache:
         return True
 
     async def _read(
-        self, entry: _Entry, on_block: Callable[[], None], *, after: int, wait: float, current: bool
+        self, entry: Entry, on_block: Callable[[], None], *, after: int, wait: float, current: bool
     ) -> CachedLeaf:
         held, hit, now = entry.held, True, self._clock.now().timestamp()
         if held is None or self._is_invalid(held, now):
@@ -276,7 +239,7 @@ class LeafCache:
             held, hit = await self._wait_for_newer(entry, after, wait), False
         return self._served(entry, held, self._clock.now().timestamp(), hit=hit)
 
-    def _served(self, entry: _Entry, held: _Held, now: float, *, hit: bool) -> CachedLeaf:
+    def _served(self, entry: Entry, held: Held, now: float, *, hit: bool) -> CachedLeaf:
         if held.roots_index != self._log.state.roots_index or now >= held.cut_at:
             self._shorten(entry, held, now)
         leaf, memo = (joined(held.leaf, held.rest), {}) if held.rest else (held.leaf, held.memo)
@@ -286,7 +249,7 @@ class LeafCache:
             pause = _SLEEP_MAX
         return CachedLeaf(leaf, held.key_pem, age, hit, max(0.0, pause), held.index, held.asked_for, memo)
 
-    def _shorten(self, entry: _Entry, held: _Held, now: float) -> None:
+    def _shorten(self, entry: Entry, held: Held, now: float) -> None:
         """Keep the chain one valid path to a listed root."""
         state, leaf = self._log.state, joined(held.leaf, held.rest)
         if leaf.index > state.index:  # this server lags behind
@@ -300,18 +263,18 @@ class LeafCache:
             _wake(entry)
         held.roots_index = state.roots_index
 
-    async def _wait_for_newer(self, entry: _Entry, after: int, wait: float) -> _Held:
+    async def _wait_for_newer(self, entry: Entry, after: int, wait: float) -> Held:
         await wait_at_most(self._clock, wait, self._newer_leaf_arrives(entry, after))
         held, now = entry.held, self._clock.now().timestamp()
         return await self._new_leaf(entry) if held is None or self._is_invalid(held, now) else held
 
-    async def _newer_leaf_arrives(self, entry: _Entry, after: int) -> None:
+    async def _newer_leaf_arrives(self, entry: Entry, after: int) -> None:
         """Wait for a newer leaf, or until the service is denied."""
         while entry.held is not None and entry.held.index <= after:
             entry.renewed = entry.renewed or asyncio.Event()
             await entry.renewed.wait()
 
-    def _is_invalid(self, held: _Held, now: float) -> bool:
+    def _is_invalid(self, held: Held, now: float) -> bool:
         leaf = held.leaf
         if now < leaf.not_before - _SKEW and self._clock_fault() is None:  # otherwise the leaf may be right
             return True
@@ -324,17 +287,17 @@ class LeafCache:
             return False
         return leaf.service in state.denied or state.root(leaf.root_id) is None
 
-    def _is_nearly_expired(self, entry: _Entry, held: _Held, now: float) -> bool:
+    def _is_nearly_expired(self, entry: Entry, held: Held, now: float) -> bool:
         return now >= held.last_tenth and self._clock.monotonic() >= entry.retry_at and not self._ends_with_issuer(held)
 
-    def _ends_with_issuer(self, held: _Held) -> bool:
+    def _ends_with_issuer(self, held: Held) -> bool:
         """Whether the leaf expires with the issuing certificate or its chain, so that a renewal would not help."""
         root = self._log.state.active_root
         if root is None or root.id != held.leaf.root_id:
             return False
         return (root.not_after if root.custody.is_generated else lineage(root).issues_until) <= held.leaf.not_after
 
-    def _renewal_time(self, held: _Held) -> float:
+    def _renewal_time(self, held: Held) -> float:
         """Return when to renew a new leaf, unless a new CA epoch begins earlier."""
         leaf = held.leaf
         chain_ends = None if held.cut_at == math.inf else int(held.cut_at) + LAST_MINUTES
@@ -343,7 +306,7 @@ class LeafCache:
         jitter, now = self._entropy.uniform(0.0, 1.0), self._clock.now().timestamp()
         return float(renew_at(leaf.not_before, leaf.not_after, jitter, now=now, chain_ends=chain_ends))
 
-    def _is_current(self, held: _Held) -> bool:
+    def _is_current(self, held: Held) -> bool:
         """Whether the leaf belongs to the current CA epoch and grant, as far as this server knows."""
         state, leaf = self._log.state, held.leaf
         if leaf.epoch < state.ca_epoch:
@@ -354,13 +317,13 @@ class LeafCache:
 
     # -- entries
 
-    def _entry(self, caller: Caller, service: str) -> _Entry:
+    def _entry(self, caller: Caller, service: str) -> Entry:
         entry = self._entries.get(service)
         now = self._clock.monotonic()
         if entry is None:
             self._make_room()
             creator = self._requests.name_of(caller)
-            entry = self._entries[service] = _Entry(service, SERVICE_WRITE.of(service), caller, caller, now, creator)
+            entry = self._entries[service] = Entry(service, SERVICE_WRITE.of(service), caller, caller, now, creator)
             self._created[creator] += 1
             if self._created[creator] > HOLDER_LEAVES_MAX:
                 self._spare[service] = entry
@@ -383,7 +346,7 @@ class LeafCache:
                 )
             self._drop(idle)
 
-    def _drop(self, entry: _Entry) -> None:
+    def _drop(self, entry: Entry) -> None:
         """Delete a leaf and its key; the heap may still refer to the entry."""
         if self._entries.get(entry.service) is entry:
             del self._entries[entry.service]
@@ -394,7 +357,7 @@ class LeafCache:
         self._hold(entry, None)
         _wake(entry)
 
-    def _hold(self, entry: _Entry, held: _Held | None) -> None:
+    def _hold(self, entry: Entry, held: Held | None) -> None:
         if entry.held is not None:
             self._receipts.note_dropped(entry.held.leaf)
         if held is not None:
@@ -403,24 +366,24 @@ class LeafCache:
 
     # -- issuing
 
-    def _new_leaf(self, entry: _Entry) -> asyncio.Future[_Held]:
+    def _new_leaf(self, entry: Entry) -> asyncio.Future[Held]:
         """Join the current request for this service, or start one. It continues if its callers are cancelled."""
         if entry.waiting is None:
             done = functools.partial(self._answered, entry, entry.held)
             self._requests.add(entry.caller, entry.service, done)
             entry.waiting, entry.asked_for = [], entry.caller
-        waiter: asyncio.Future[_Held] = asyncio.get_running_loop().create_future()
+        waiter: asyncio.Future[Held] = asyncio.get_running_loop().create_future()
         entry.waiting.append(waiter)
         return waiter
 
-    def _answered(self, entry: _Entry, before: _Held | None, outcome: NewLeaf | BaseException) -> None:
+    def _answered(self, entry: Entry, before: Held | None, outcome: NewLeaf | BaseException) -> None:
         """Store the new leaf, or plan another attempt, and wake the readers."""
         if isinstance(outcome, NewLeaf) and self._is_void(outcome.leaf):
             outcome = denial(self._log.state, entry.service) or outcome
         waiting, entry.waiting = entry.waiting or (), None
         readers = [each for each in waiting if not each.done()]
         if isinstance(outcome, NewLeaf):
-            held = _Held.of(outcome, entry, self._clock.monotonic())
+            held = Held.of(outcome, entry, self._clock.monotonic())
             self._store(entry, held)
             for reader in readers:
                 reader.set_result(held)
@@ -436,14 +399,14 @@ class LeafCache:
             fail(reader, outcome)
         _log_failure(entry.service, outcome)
 
-    def _store(self, entry: _Entry, held: _Held) -> None:
+    def _store(self, entry: Entry, held: Held) -> None:
         self._hold(entry, held)
         self._plan(entry, held)
         _wake(entry)
 
     # -- renewing
 
-    def _plan(self, entry: _Entry, held: _Held) -> None:
+    def _plan(self, entry: Entry, held: Held) -> None:
         self._schedule(entry, self._renewal_time(held))
         if not self._is_current(held):
             self._renew_within_window(entry)  # a new epoch began while the leader signed
@@ -459,7 +422,7 @@ class LeafCache:
                 if now < entry.held.leaf.not_before - _SKEW:
                     self._renew_within_window(entry)
 
-    def _schedule(self, entry: _Entry, at: float) -> None:
+    def _schedule(self, entry: Entry, at: float) -> None:
         self._planned_with = max(self._planned_with, self._clock.now().timestamp() - self._clock.monotonic())
         entry.renew_at = at
         self._pushed += 1
@@ -470,11 +433,11 @@ class LeafCache:
         if self._due[0][2] is entry:
             self._kick.set()
 
-    def _is_current_item(self, at: float, entry: _Entry) -> bool:
+    def _is_current_item(self, at: float, entry: Entry) -> bool:
         """Whether an item of the heap is the latest one of an entry in the cache."""
         return at == entry.renew_at and self._entries.get(entry.service) is entry
 
-    def _renew_within_window(self, entry: _Entry) -> None:
+    def _renew_within_window(self, entry: Entry) -> None:
         """Renew at a random point of the window, or earlier if that is already planned."""
         at = self._clock.now().timestamp() + self._entropy.uniform(0.0, self._window)
         if at < entry.renew_at:
@@ -509,12 +472,25 @@ class LeafCache:
         seen: tuple[object, ...] = ()
         while True:
             seen = await self._log.changed(_roots, seen)
+            self._drop_revoked()
             now = self._clock.now().timestamp()
             for entry in self._entries.values():
                 if entry.readers and entry.held is not None:
                     self._shorten(entry, entry.held, now)
                     if self._is_void(entry.held.leaf):
                         self._schedule(entry, now)
+
+    def _drop_revoked(self) -> None:
+        """Drop the idle leaves under a root that a revocation has replaced, so that their list of holders is final.
+
+        Otherwise the loss of this server would stop the revocation: nobody would know who else has read them.
+        """
+        revoked = {root.id for root in revoked_roots(self._log.state) if not root.active}
+        read_before = self._clock.monotonic() - LINGER
+        for entry in [*self._entries.values()] if revoked else ():
+            is_idle = not entry.readers and entry.waiting is None and entry.last_read < read_before
+            if is_idle and entry.held is not None and entry.held.leaf.root_id in revoked:
+                self._drop(entry)
 
     async def _renew_when_due(self) -> None:
         limit = asyncio.Semaphore(RENEWALS_MAX)
@@ -529,14 +505,14 @@ class LeafCache:
             if self._is_unread(entry):
                 self._drop(entry)
 
-    def _renewer(self, entry: _Entry) -> Caller:
+    def _renewer(self, entry: Entry) -> Caller:
         """Return the last reader, or a waiting one if that token has ended or was just refused: it does not ask itself."""
         callers = [entry.caller, *entry.readers.values()]
         if entry.held is not None and entry.retry_at > entry.held.received:
             callers.sort(key=lambda each: each.token == entry.asked_for.token)
         return next((each for each in callers if self._gate.allows(each, entry.permission)), entry.caller)
 
-    def _is_unread(self, entry: _Entry) -> bool:
+    def _is_unread(self, entry: Entry) -> bool:
         """Whether nobody has read the leaf for a whole lifetime, or the token of the last reader has ended."""
         if entry.held is None or entry.readers:
             return False
@@ -544,7 +520,7 @@ class LeafCache:
         is_old = self._clock.monotonic() - entry.last_read >= leaf.not_after - leaf.not_before
         return is_old or not self._gate.allows(entry.caller, entry.permission)
 
-    async def _next_due(self) -> _Entry:
+    async def _next_due(self) -> Entry:
         """Wait for the next entry that is due."""
         while True:
             now, is_wrong = self._clock.now().timestamp(), self._clock_fault() is not None
@@ -576,14 +552,14 @@ def _roots(state: CAState, _leadership: Leadership) -> tuple[object, ...]:
     return state.roots_index, *(root.id for root in state.roots)
 
 
-def _wake(entry: _Entry) -> None:
+def _wake(entry: Entry) -> None:
     """Wake the readers that wait for another leaf."""
     if entry.renewed is not None:
         entry.renewed.set()
         entry.renewed = None
 
 
-def _renewed(limit: asyncio.Semaphore, renewal: asyncio.Future[_Held]) -> None:
+def _renewed(limit: asyncio.Semaphore, renewal: asyncio.Future[Held]) -> None:
     limit.release()
     if not renewal.cancelled():
         renewal.exception()  # logged already
