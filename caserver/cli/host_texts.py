@@ -13,6 +13,7 @@ from caserver.cli.lists import Listing, by_name, relative, seconds_since, short_
 from caserver.cli.login import labelled
 from caserver.cli.output import counted
 from caserver.cli.style import is_released, respelled
+from caserver.common.text.quoting import first_few
 
 _SILENT_AFTER = 3600  # seconds without a login; the servers count silent hosts in the same way
 # States and presences, with their meanings.
@@ -93,6 +94,8 @@ def hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
 def _presence_rows(host: Document) -> Iterator[tuple[str, object]]:
     if presence := host.get("Presence"):
         yield "Presence", f"{presence} since {go_time(host['AwaySince'])}" if host.get("AwaySince") else presence
+    if services := host.get("Unverified"):
+        yield "Unverified", f"{', '.join(services)}: nobody has seen which roots the program uses"
     if host.get("Ephemeral"):
         yield "Ephemeral", "the host ends by itself when its last leaf has expired"
 
@@ -164,7 +167,7 @@ def host_listing(hosts: list[Document], now: datetime | None, *, lists_all: bool
         ),
         [*by_name(failing), *by_name(others)],
         "No host is connected." if hosts else "There is no host. Invite one with: caserver invite HOST -service=NAME",
-        [*_counts(unlisted), *_meanings(words)],
+        [*_counts(unlisted), *_unverified(hosts), *_meanings(words)],
         prose=("Services",),
     )
 
@@ -176,6 +179,13 @@ def _counts(unlisted: Counter[str]) -> Iterator[str]:
         yield f"Gone: {counted(gone, 'machine')}, shut down or dismissed."
     if unlisted:
         yield "Such hosts end with their leaves. To list them, as after a theft, run: caserver hosts -all"
+
+
+def _unverified(hosts: list[Document]) -> Iterator[str]:
+    """The state "ok" must not claim more than was seen."""
+    unseen = (host for host in hosts if host.get("Unverified") and host.get("Presence") == "connected")
+    if names := sorted(host.get("Name") or host["ID"] for host in unseen):
+        yield f"Not verified: {first_few(names)}. No check has seen which roots their programs use."
 
 
 def _meanings(words: set[str]) -> list[str]:

@@ -258,4 +258,5 @@ class Fleet:
 @asynccontextmanager
 async def fleet_of(**options):
     async with guarded(**options) as world:
+        await world.node.receipts.census(world.log.state, always=True)  # no task of this server has noticed its start
         yield Fleet(world)

@@ -93,6 +93,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
+    EndExcusals,
     KeepStranded,
     SteerRevocation,
 )
@@ -109,6 +110,7 @@ ROUTINE = (
     RestoreChunk,
     RestoreAbort,
     RaiseSequence,
+    EndExcusals,
     KeepStranded,
 )
 

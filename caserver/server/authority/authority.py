@@ -233,6 +233,7 @@ class Authority:
             guard=self.clock_guard,
             clock=clock,
         )
+        self._dismissals = Dismissals(log, census=census, clock=clock)
         self._signing_request = SigningRequest(
             tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )
@@ -284,7 +285,7 @@ class Authority:
             ShortenChains: self._change_root,
             WithdrawRoot: self._change_root,
             Revoke: self._revocations.revoke,
-            DismissHolders: Dismissals(census=census, clock=clock).dismiss,
+            DismissHolders: self._dismissals.dismiss,
             AbandonCleanup: self._cleanups.abandon,
             **self._restoration.write_handlers,
             **partners.write_handlers,
@@ -349,7 +350,14 @@ class Authority:
         unattended.
         """
         term: _Term = None
-        work = self._run_term, self._health.run, self._refresh.run, self._jwt_keys.run, self._revocations.run
+        work = (
+            self._run_term,
+            self._health.run,
+            self._refresh.run,
+            self._jwt_keys.run,
+            self._revocations.run,
+            self._dismissals.run,
+        )
         try:
             while True:
                 changed = asyncio.ensure_future(self._log.changed(term_led, term))

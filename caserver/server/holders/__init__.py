@@ -25,7 +25,7 @@ skip            one revocation may go on without a process   on disk, until a re
 3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
 4. A call wins over an earlier dismissal, skip or shutdown (``excusals``). Silence changes nothing but the presence.
 5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
-6. A leaf without any holder makes the result unknown (``doubts``). Only ``-force`` gets past that.
+6. A leaf without any holder makes the result unknown (``doubts``). No skip gets past that.
 
 **The way to a verdict.** Read the files in this order:
 

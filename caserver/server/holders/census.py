@@ -24,7 +24,7 @@ from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
 from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
-from caserver.server.holders.identity import Holder, Kind, read_holder, read_ledger_name
+from caserver.server.holders.identity import UNKNOWN, Holder, Kind, read_holder, read_ledger_name
 from caserver.server.holders.pods import PodReceipt, named_signers
 from caserver.server.holders.presence import Coverage, Presence, Sighting
 from caserver.server.holders.processes import Processes
@@ -70,6 +70,7 @@ class Census(Doubts):
     is_offer_read: bool = False  # another caserver has lately fetched the roots
     under_active: Doubts = field(default_factory=Doubts)  # they will matter in the next change
     gone: list[Holding] = field(default_factory=list)  # holders with a process that is gone
+    nameless: list[Holding] = field(default_factory=list)  # stand for the leaves without a record of their holders
     hosts: dict[str, Sighting] = field(default_factory=dict)  # by ID; without hosts of which nothing is known
     coverage: Coverage = field(default_factory=Coverage)
     presence_lasts: float = inf  # seconds until time alone may change the presence of a holder
@@ -129,6 +130,7 @@ class Census(Doubts):
         is_exact = not (self.restored or self.unlisted) and all(root.id in complete for root in state.roots)
         yield from count.read_reports(reports, is_exact=is_exact)
         yield from count.sort()
+        count.note_nameless()
         count.note_missing_hosts()
         count.note_presence()
 
@@ -149,6 +151,7 @@ class _Count:
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
+        self._nameless = defaultdict[tuple[str, str], list[LeafBatch]](list)  # by service and root
         self._stranded = dict[_Key, Receipt]()  # of holders that do not report
         self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
         self._first_orders = dict[tuple[_Key, str], float]()  # the time of the earliest of those
@@ -233,7 +236,7 @@ class _Count:
         holder, reporter = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
         if not holder:
             self._census.has_gaps = True
-            self._note_unknown(service, batch)
+            self._nameless[service, batch.root_id].append(batch)
             return
         times, at = (batch.not_before, batch.not_after), batch.issued_at
         leaf = Receipt(service, batch.serials[place] or 0, batch.root_id, batch.index, *times, holder, "", at, at)
@@ -251,6 +254,16 @@ class _Count:
                 leaf, self._announced.get((key, reporter), leaf), key=attrgetter("index")
             )
             self._first_orders[key, reporter] = min(leaf.at, self._first_orders.get((key, reporter), inf))
+
+    def note_nameless(self) -> None:
+        """Note the leaves without a known holder, unless an operator has dismissed their holders since."""
+        for (service, root_id), batches in self._nameless.items():
+            last = max(batches, key=attrgetter("index"))
+            times = last.not_before, max(batch.not_after for batch in batches)
+            leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, last.issued_at)
+            if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is not None:
+                self._census.nameless.append(holding)
+                self._note_unknown(service, last)
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         leaves = self._doubts(batch.root_id).unknown.setdefault(service, {})

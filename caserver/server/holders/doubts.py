@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from msgspec import Struct, field
 
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import LeafBatch
 
@@ -34,6 +35,7 @@ class Doubts(Struct):
         if "" in causes:
             reasons.append(
                 "some leaves have no record of their holders, as after a server failure; the log names only the senders "
-                f"of CSRs, and only from cluster level {HOLDERS_LEVEL} on"
+                f"of CSRs, and only from cluster level {HOLDERS_LEVEL} on; if no program uses such a leaf, as after `caserver cert`, "
+                f"run: caserver holders dismiss '{UNKNOWN.text}'"
             )
         return reasons

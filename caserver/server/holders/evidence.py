@@ -17,7 +17,7 @@ from caserver.server.holders.census import Census
 from caserver.server.holders.excusals import is_skipped
 from caserver.server.holders.findings import Finding, FullFinding, in_order
 from caserver.server.holders.holding import Holding, Process
-from caserver.server.holders.identity import Holder
+from caserver.server.holders.identity import UNKNOWN, Holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
@@ -104,7 +104,8 @@ def weigh(state: CAState, census: Census, goal: Goal, timing: Timing, *, going: 
 
 def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bool = False) -> FullFinding:
     """Return a finding about one process of a holder."""
-    is_skippable = process.is_away and not process.last_failure
+    has_presence = not (isinstance(holding.leaf, PodReceipt) or holding.holder == UNKNOWN)
+    is_skippable = has_presence and process.is_away and not process.last_failure
     return FullFinding(
         service=holding.service,
         holder=holding.name,
@@ -112,7 +113,7 @@ def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bo
         is_behind=is_behind,
         last_contact=_last_contact(holding, process),
         host_id=holding.host_id,
-        presence="" if isinstance(holding.leaf, PodReceipt) else process.sighting.presence,
+        presence=process.sighting.presence if has_presence else "",
         last_failure=process.last_failure,
         is_skippable=is_skippable,
         is_vanished=is_skippable and holding.is_ephemeral,
@@ -185,7 +186,9 @@ class _Scale:
         self._known = frozenset(map(tag_of_id, known)) if state.restored_index else None
         self._evidence = Evidence(has_unseen=census.has_gaps)
         self._findings: _Found = []
-        self._unverified: _Found = []
+        self._unverified: _Found = [
+            (UNKNOWN, finding_of(holding, holding.processes[0], Reason.NO_REPORTS)) for holding in census.nameless
+        ]
         self._cut_off: _Found = []
         self._blockers: _Found = []
         self._away: _Found = []
@@ -230,7 +233,7 @@ class _Scale:
         return False
 
     def _note_presence(self, holding: Holding, processes: Sequence[Process]) -> None:
-        absent = [process for process in processes if process.id]
+        absent = [process for process in processes if process.id and holding.holder != UNKNOWN]
         if away := next((process for process in absent if process.is_away), None):
             finding = replace(finding_of(holding, away, Reason.AWAY), is_skipped=self._is_skipped(away))
             self._away.append((holding.holder, finding))

@@ -6,9 +6,11 @@ from collections.abc import Collection, Iterable, Iterator
 
 from caserver.pki.effect_report import tag_of_id
 from caserver.server.holders.census import Census
-from caserver.server.holders.holding import Holding, Process
+from caserver.server.holders.holding import Holding, Process, process_id
 from caserver.server.holders.identity import UNKNOWN, ledger_name
 from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.presence import Presence
+from caserver.server.state.machine.revocation import course_of
 from caserver.server.state.stored.holders import EXCUSED_MAX, Excusal, StrandedLeaf
 from caserver.server.state.stored.model import CAState
 
@@ -30,7 +32,7 @@ def to_skip(state: CAState, census: Census, now: float) -> Excusal:
     It includes those whose presence is unknown. Their skip counts only once they are known to be away, and only if they have
     not called in between. So they were away all the time.
     """
-    found = (process for _, process in out_of_contact(census.holdings))
+    found = (process for holding, process in out_of_contact(census.holdings) if holding.holder != UNKNOWN)
     return excusal_of([process for process in found if not (process.last_failure or is_skipped(state, process))], now)
 
 
@@ -43,13 +45,30 @@ def is_skipped(state: CAState, process: Process) -> bool:
     return skipped_at is not None and process.sighting.called_at <= skipped_at
 
 
+def outdated(state: CAState, census: Census) -> Excusal:
+    """Return the skips and dismissals whose processes have called since.
+
+    They no longer count. But only the memory of the servers has that call, so a restart of all servers would revive them.
+    """
+    course = course_of(state)
+    found = dict[str, float]()
+    for holding in census.holdings:
+        for process in holding.processes:
+            name = process.id or process_id(holding.holder, process.report.reporter if process.report else "")
+            dismissal = state.dismissed and state.dismissed.get(name)
+            at = max(dismissal.at if dismissal else 0, course.skipped.get(name, 0) if course else 0)
+            if at and (process.sighting.presence is Presence.CONNECTED or process.sighting.called_at > at):
+                found[name] = at
+    return Excusal(tuple(found)[:EXCUSED_MAX], max(found.values(), default=0.0))
+
+
 def stranded_by(census: Census, root_ids: Collection[str]) -> Iterator[StrandedLeaf]:
     """Yield a leaf for each process that the ledger may no longer know after the withdrawal of these roots.
 
     Without them, a restart of all servers would hide a holder that still accepts the thief.
     """
     going = {tag_of_id(root_id): root_id for root_id in root_ids}
-    for holding in census.holdings:
+    for holding in (*census.holdings, *census.gone):  # one that is gone may return
         leaf = holding.leaf
         for process in () if isinstance(leaf, PodReceipt) else holding.processes:
             report = process.report

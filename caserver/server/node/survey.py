@@ -27,9 +27,9 @@ from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder, Kind, read_holder
 from caserver.server.holders.presence import Presence, Sighting
-from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import Goal, Reported, RevocationStep, takes_reports
+from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of, takes_reports
 from caserver.server.holders.risks import Risk, risks
 from caserver.server.node.receipts import Receipts
 from caserver.server.state.log import Log
@@ -75,6 +75,15 @@ class Survey(Struct, frozen=True, dict=True):
         found: dict[str, list[FullFinding]] = {}
         for each in self.evidence.findings:
             found.setdefault(each.host_id, []).append(each)
+        return found
+
+    @cached_property
+    def unserved(self) -> dict[str, list[str]]:
+        """The unverified services on which no agent reports, by the ID of their host."""
+        found: dict[str, list[str]] = {}
+        for finding in self.evidence.unverified:
+            if finding.reason in {Reason.REMOVED, Reason.REPLACED, Reason.NO_REPORTS}:
+                found.setdefault(finding.host_id, []).append(finding.service)
         return found
 
     def presence_of(self, host: Host) -> Sighting:
@@ -173,6 +182,12 @@ class Surveyor:
             return {}
         goal, now = self._kept.goal, epoch_seconds(self._clock)
         return {service: are_confirmed(each) for service, each in by_service.items() if _has_goal(each, goal, now)}
+
+    def unverified(self, host_id: str) -> set[str]:
+        """Return the services of a host in whose programs nobody has seen the roots; as recent as ``in_effect``."""
+        reports = self._reports.get(host_id, {}).values()
+        unseen = {report.service for report in reports if note_of(report) != Note.VERIFIED}
+        return unseen.union(self._kept.survey.unserved.get(host_id, ()) if self._kept else ())
 
     def _occasion(self) -> object:
         state, leadership = self._log.state, self._log.leadership

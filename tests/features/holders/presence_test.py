@@ -271,6 +271,49 @@ async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
     assert (await fleet.survey())["Holders"] == []
 
 
+async def test_unknown_holders_are_never_skipped_but_can_be_dismissed(fleet):
+    record_leaves(fleet.world, "web")
+    await fleet.finish("skip-away", host="shop-1")
+    assert await fleet.run_for(80, step=20) is None
+
+    read(await fleet.dismiss(name="unknown holders"))
+
+    assert await fleet.run_for(60, step=5)
+    record_leaves(fleet.world, "db")
+    assert names((await fleet.status())["Unverified"]) == [("unknown holders", "NoReports")]
+
+
+@pytest.mark.parametrize("way", ["skip", "dismissal"])
+@pytest.mark.parametrize("has_called", [False, True])
+async def test_a_restart_of_all_servers_keeps_an_excusal_unless_a_call_has_ended_it(fleet, way, has_called):
+    web = await fleet.checked("web-1")
+    await fleet.stop(web)
+    await fleet.finish(*["skip-away"] * (way == "skip"), host="shop-1", settle="1h")
+    if way == "dismissal":
+        read(await fleet.dismiss(name="web-1"))
+    if has_called:
+        await web.report()
+    await fleet.pass_time(31)
+
+    fleet.restart_servers()
+    await fleet.pass_time(QUIET)
+
+    assert names((await fleet.finish())["Blockers"]) == [("host web-1", "Away")] * has_called
+
+
+async def test_a_server_that_is_lost_in_a_revocation_leaves_no_doubt_about_an_unread_leaf():
+    async with led_fleet(dev=False, leader="n2") as fleet:
+        await fleet.checked("shop-1", "shop")
+        read(await get(fleet.world, LEAF))
+        await fleet.pass_time(QUIET)
+        await fleet.finish(host="shop-1")
+
+        fleet.world.leader_log.link("n1", up=False)
+
+        census = await fleet.world.hop.servers["n2"].node.receipts.census(fleet.state)
+        assert (census.next_doubt(), [*census.behind]) == ("", ["web"])
+
+
 async def test_the_agents_of_a_lost_server_get_time_to_reach_another():
     async with led_fleet(dev=False, leader="n2") as fleet:
         log = fleet.world.leader_log

@@ -54,11 +54,9 @@ async def test_the_leader_makes_the_rotation_that_a_lost_leader_has_left_out_and
     log.commit(
         BeginSteeredRevocation("lost", now, fleet.state.roots_index, Stolen("host", fleet.thief.id), roots, Steering())
     )
-    log.fail_next(1000)
+    log.fail_next()
     await fleet.pass_time(1)
     assert "simulated failure" in (await fleet.status())["Fault"]
-
-    log.fail_next(0)
 
     assert await fleet.run_for(20)
     assert ((await fleet.status())["Fault"], fleet.web.accepts(fleet.thief.leaf)) == ("", False)
@@ -95,6 +93,10 @@ async def test_an_unverified_holder_is_named_and_gets_time_after_the_withdrawal(
 
     assert await fleet.run_for(40) == 4 + seconds
     assert names((await fleet.status())["Unverified"]) == [("host db-1", reason)]
+    hosts = read(await get(fleet.world, "/v1/acl/hosts"))
+    assert [host["Name"] for host in hosts if host.get("Unverified")] == ["db-1"] * (
+        "Verified" not in settings["extra"]
+    )
 
 
 @pytest.mark.parametrize("cause", ["an operator", "a restore"])

@@ -70,6 +70,7 @@ from caserver.server.state.stored.model import (
 from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
+    EndExcusals,
     KeepStranded,
     SteerRevocation,
 )
@@ -279,6 +280,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(
         BeginSteeredRevocation, request_ids, instants, indexes, st.just(Stolen("all")), tuples(root_ids), steerings
     ),
+    st.builds(EndExcusals, instants, excusals),
     st.builds(SteerRevocation, request_ids, instants, steerings),
     st.builds(DismissProcesses, request_ids, instants, texts, excusals, instants),
     st.builds(

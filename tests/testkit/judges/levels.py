@@ -44,6 +44,7 @@ from caserver.server.state.stored.results import Refused
 from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
+    EndExcusals,
     KeepStranded,
     SteerRevocation,
 )
@@ -175,6 +176,7 @@ def _holder_commands(state, name, at, chance):
         BeginSteeredRevocation(name, at, state.roots_index, Stolen("service", "web"), roots, steering),
         SteerRevocation(f"steer {name}", at, steering),
         DismissProcesses(f"dismiss {name}", at, "host a", excusal, at + 3600),
+        EndExcusals(at, excusal),
         KeepStranded(at, (StrandedLeaf("web", f"host {chance.choice('abcde')}", "aa", state.index, at, at + 3600),)),
     ]
     return chance.sample(found, 2)

@@ -124,6 +124,9 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
         False
     )
     problems: Annotated[tuple[Straggler, ...], Meta(description="In lists: its services that fail or are behind.")] = ()
+    unverified: Annotated[
+        tuple[str, ...], Meta(description="In lists: its services in whose programs nobody has seen the roots.")
+    ] = ()
     confirmed: Annotated[
         tuple[str, ...], Meta(description="In the status: its services whose programs use the present roots and leaf.")
     ] = ()

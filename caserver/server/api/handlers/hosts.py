@@ -97,6 +97,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
         HostAnswer.of(host),
         last_contact=instant(contact) if contact else None,
         presence=seen.presence,
+        unverified=tuple(sorted(node.surveyor.unverified(host.id))),
         away_since=instant(seen.last_at) if seen.presence is Presence.AWAY else None,
         problems=Straggler.all_of(survey, survey.by_host.get(host.id, ())),
     )

@@ -2,32 +2,52 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.quoting import printable
-from caserver.errors import Conflict, NotFound
+from caserver.errors import CaserverError, Conflict, NotFound
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.evidence import finding_of
-from caserver.server.holders.excusals import excusal_of, out_of_contact
+from caserver.server.holders.excusals import excusal_of, out_of_contact, outdated
 from caserver.server.holders.findings import Group, in_order
 from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.reasons import Reason
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.log import Log, submit
+from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.revocation_commands import DismissProcesses
+from caserver.server.state.stored.revocation_commands import DismissProcesses, EndExcusals
 from caserver.server.state.views.hosts import find_host
 
+_LOOK_EVERY = 30.0  # seconds
 _SHOWN_MAX = 200  # characters of a name
 
 
 class Dismissals:
-    """Handles ``DismissHolders``."""
+    """Handles ``DismissHolders``, and ends dismissals and skips."""
 
-    def __init__(self, *, census: TakeCensus, clock: Clock) -> None:
+    def __init__(self, log: Log, *, census: TakeCensus, clock: Clock) -> None:
+        self._log = log
         self._census = census
         self._clock = clock
+
+    async def run(self) -> None:
+        """Call ``look`` while there are dismissals or skips, until cancelled."""
+        while True:
+            await self._log.changed(_has_excusals, False)
+            await self._clock.sleep(_LOOK_EVERY)
+            with suppress(CaserverError):  # the next look tries again
+                await self.look()
+
+    async def look(self) -> None:
+        """Remove the dismissals and skips of processes that have called again from the state."""
+        state = self._log.state
+        if (excusal := outdated(state, await self._census(state, always=True))).ids:
+            await submit(self._log, EndExcusals(epoch_seconds(self._clock), excusal))
 
     async def dismiss(self, write: Write, request: DismissHolders) -> HoldersDismissed:
         """Dismiss the holders; NotFound for an unknown name, Conflict for a holder that is connected."""
@@ -57,6 +77,11 @@ class Dismissals:
         return HoldersDismissed(Group.of(in_order(findings.values())), index)
 
 
+def _has_excusals(state: CAState, _leadership: Leadership) -> bool:
+    course = course_of(state)
+    return bool(state.dismissed or (course and course.skipped and is_unfinished(state)))
+
+
 def _vanished(census: Census) -> list[tuple[Holding, Process]]:
     found = out_of_contact(census.holdings)
     return [(holding, process) for holding, process in found if finding_of(holding, process, Reason.AWAY).is_vanished]
@@ -65,7 +90,8 @@ def _vanished(census: Census) -> list[tuple[Holding, Process]]:
 def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Process]]:
     """Return the processes of one holder that are not connected; none if they are gone already."""
     shown = printable(name[:_SHOWN_MAX])
-    known = [*census.holdings, *census.gone]
+    present = [*census.holdings, *census.nameless]
+    known = [*present, *census.gone]
     holders = {holding.holder for holding in known if name in {holding.name, printable(holding.name)}}
     if len(holders) > 1:
         raise Conflict(
@@ -78,7 +104,7 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
         raise NotFound(
             f'no holder of a valid leaf is called "{shown}"; give a whole name that `caserver holders` shows'
         )
-    found = [*out_of_contact(holding for holding in census.holdings if holding.holder in holders)]
+    found = [*out_of_contact(holding for holding in present if holding.holder in holders)]
     if not found and holders.isdisjoint(holding.holder for holding in census.gone):
         raise Conflict(
             f'"{shown}" is connected, or is a pod, so nothing has changed. Stop it, and repeat the command after a minute'

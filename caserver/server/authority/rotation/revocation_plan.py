@@ -185,10 +185,12 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
     return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
 
 
-def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> list[str]:
-    """Say what the holders cannot confirm."""
+def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID], *, has_details: bool) -> list[str]:
+    """Say what the holders cannot confirm. ``has_details``: the caller shows the lists of unverified holders itself."""
     evidence = verdict.evidence
-    found = [_AT_START] if evidence.unverified or evidence.has_unseen or not evidence.reporting_hosts else []
+    has_unseen = evidence.has_unseen or not evidence.reporting_hosts
+    found = [_UNSEEN] if has_unseen else []
+    found += [_AT_START] if has_unseen or evidence.unverified or evidence.behind else []
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += [READERS] if verdict.has_readers else []
     deleted = census.deleted_under(going)
@@ -197,13 +199,13 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID]) -> li
             "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "
             f"stop it, or give it another identity: {first_few(barred)}"
         )
-    return found
+    return found if has_details else found + _unawaited(verdict)
 
 
-def unverified_holders(verdict: Verdict) -> list[str]:
+def _unawaited(verdict: Verdict) -> list[str]:
     """Name the holders that nothing waits for, in the words that commands of release 0.4.0 show."""
     evidence = verdict.evidence
-    found = [_UNSEEN] if evidence.has_unseen or not evidence.reporting_hosts else []
+    found = []
     for reason, text in _UNAWAITED.items() if verdict.step is RevocationStep.WITHDRAW else ():
         if holders := [finding for finding in evidence.unverified if finding.reason == reason]:
             found.append(f"{text}: {_names(holders)}")

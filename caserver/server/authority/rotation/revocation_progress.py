@@ -100,7 +100,7 @@ def judge(
     is_withdrawn = goal.step is RevocationStep.WITHDRAW
     timers = [
         _reconnection(census, evidence),
-        *(() if is_withdrawn else _fixed_times(state, census, evidence, going, timing)),
+        *(() if is_withdrawn else _fixed_times(state, census, evidence, going, timing, goal.step)),
     ]
     return Verdict(
         step=goal.step,
@@ -120,7 +120,7 @@ def _reconnection(census: Census, evidence: Evidence) -> Wait:
 
 
 def _fixed_times(
-    state: CAState, census: Census, evidence: Evidence, going: Sequence[RootID], timing: Timing
+    state: CAState, census: Census, evidence: Evidence, going: Sequence[RootID], timing: Timing, step: RevocationStep
 ) -> Iterator[Wait]:
     rotated_at = state.active_root.activated_at if state.active_root else 0
     routine = max(RENEW_WINDOW_MIN, timing.window)
@@ -140,7 +140,8 @@ def _fixed_times(
     if deleted_at := min(rotated_at, last_deletion(state, census, going, stolen, timing.now)):
         text = "a host or token was just deleted, and its machine may return with a new one"
         yield Wait(Cause.DELETION, after(deleted_at, routine), text)
-    if evidence.behind:  # a skipped agent that runs after all calls within this time
+    # A skipped agent that runs after all calls within this time.
+    if any(step is RevocationStep.ROTATE or finding.is_skipped for finding in evidence.behind):
         yield Wait(Cause.REISSUE, after(rotated_at, timing.window), "holders order their new leaves in turn")
 
 

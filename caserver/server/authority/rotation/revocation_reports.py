@@ -154,9 +154,8 @@ class Observer:
     ) -> RevocationReport:
         pod_leaves = self._pod_leaves(state)
         pods = pods_ending_with(state, pod_leaves, going, epoch_seconds(self._clock))
-        warnings = [*report.warnings, *plans.blind_spots(verdict, census, going), *departure_warnings(state)]
-        if not course_of(state):  # its caller may not read the details
-            warnings += plans.unverified_holders(verdict)
+        unseen = plans.blind_spots(verdict, census, going, has_details=course_of(state) is not None)
+        warnings = [*report.warnings, *unseen, *departure_warnings(state)]
         if pod_leaves:
             warnings.append(OLD_ROOTS)
         pod_seconds = pods.seconds if any(map(state.root, going)) else 0

@@ -35,7 +35,12 @@ from caserver.server.state.machine.grants_apply import (
     with_freed_templates,
     without_expired_names,
 )
-from caserver.server.state.machine.holders_apply import dismiss_processes, keep_stranded, without_expired_holders
+from caserver.server.state.machine.holders_apply import (
+    dismiss_processes,
+    end_excusals,
+    keep_stranded,
+    without_expired_holders,
+)
 from caserver.server.state.machine.host_ends import with_later_ends
 from caserver.server.state.machine.inheritance import inheritance_of, next_epoch
 from caserver.server.state.machine.jwt_apply import add_jwt_keys, set_jwt_settings
@@ -102,6 +107,7 @@ from caserver.server.state.stored.results import Applied, Reason, Refused, Resul
 from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
+    EndExcusals,
     KeepStranded,
     SteerRevocation,
 )
@@ -566,6 +572,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     SteerRevocation: steer_revocation,
     EndRevocation: end_revocation,
     DismissProcesses: dismiss_processes,
+    EndExcusals: end_excusals,
     KeepStranded: keep_stranded,
     IssueLeaves: issue_leaves,
     IssueHeldLeaves: issue_leaves,

@@ -11,7 +11,7 @@ from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.holders import Dismissal
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Result
-from caserver.server.state.stored.revocation_commands import DismissProcesses, KeepStranded
+from caserver.server.state.stored.revocation_commands import DismissProcesses, EndExcusals, KeepStranded
 
 
 def dismiss_processes(state: CAState, command: DismissProcesses) -> tuple[CAState, Result]:
@@ -26,6 +26,21 @@ def dismiss_processes(state: CAState, command: DismissProcesses) -> tuple[CAStat
         dismissed=(state.dismissed or Map()).update(added) or UNSET,
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "dismissed")),
     ), Applied(index)
+
+
+def end_excusals(state: CAState, command: EndExcusals) -> tuple[CAState, Result]:
+    """Remove the skips and dismissals."""
+    ids = set(command.excusal.ids)
+    until = command.excusal.at
+    dismissed = Map(
+        {name: found for name, found in (state.dismissed or Map()).items() if name not in ids or found.at > until}
+    )
+    revocation = state.revocation
+    if revocation and revocation.course:
+        skipped = Map({name: at for name, at in revocation.course.skipped.items() if name not in ids or at > until})
+        revocation = replace(revocation, course=replace(revocation.course, skipped=skipped))
+    index = state.next_index
+    return replace(state, index=index, dismissed=dismissed or UNSET, revocation=revocation), Applied(index)
 
 
 def keep_stranded(state: CAState, command: KeepStranded) -> tuple[CAState, Result]:

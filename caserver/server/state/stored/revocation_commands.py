@@ -60,6 +60,15 @@ class DismissProcesses(BaseCommand, frozen=True):
     until: int
 
 
+class EndExcusals(BaseCommand, frozen=True):
+    """End the skips and dismissals of processes that have called again. Those after ``excusal.at`` stay."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    at: int
+    excusal: Excusal
+
+
 class KeepStranded(BaseCommand, frozen=True):
     """Remember holders before the withdrawal of their root. A repetition changes nothing."""
 
@@ -70,4 +79,4 @@ class KeepStranded(BaseCommand, frozen=True):
 
 
 RevocationCommand = BeginRevocation | BeginSteeredRevocation | SteerRevocation | EndRevocation
-HolderCommand = DismissProcesses | KeepStranded
+HolderCommand = DismissProcesses | EndExcusals | KeepStranded
