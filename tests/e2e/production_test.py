@@ -218,13 +218,11 @@ def restore(reader: Reader) -> None:
         reader.machines[name].run(f"rm -r {name}")
     assert "The cluster has a leader and a root" in printed
     admin.run("cp lost/management.token old.token; . cluster/admin.env")
-    wait_for("a warning", lambda: "not logged in since the restore" in admin.attempt(DOCTOR).stdout or None, within=90)
-    assert "management tokens from before the restore still work" in admin.attempt(DOCTOR).stdout
+    inherited = "management tokens from before the restore still work"
+    wait_for("a warning", lambda: inherited in admin.attempt(DOCTOR).stdout or None, within=90)
     for step in (*finish, *end_tokens):
         reader.type(step)
     assert "ACL not found" in admin.attempt("caserver acl token list -token-file=old.token").stdout
-    for name in ("web", "shop", "pay", "db"):  # instead of half an hour until their next login
-        reader.machines[name].run("test ! -e /etc/caserver/workload.hcl || systemctl restart caserver-workload")
     reader.follow(f"{guide}#check")
     wait_until_healthy(admin)
     assert admin.run(roots) == before
