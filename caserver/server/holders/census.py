@@ -33,7 +33,7 @@ from caserver.server.holders.reported import Goal, LostReport, Note, Reported, n
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
-from caserver.server.state.views.contacts import is_shared, machines, successors
+from caserver.server.state.views.contacts import are_told_apart, is_shared, successors
 from caserver.server.state.views.hosts import host_title
 
 # A few milliseconds of work. A leaf needs several turns of the leader's event loop, so longer steps would starve the fleet.
@@ -130,6 +130,7 @@ class Census(Doubts):
         is_exact = not (self.restored or self.unlisted) and all(root.id in complete for root in state.roots)
         yield from count.read_reports(reports, is_exact=is_exact)
         yield from count.sort()
+        count.note_clones()
         count.note_nameless()
         count.note_missing_hosts()
         count.note_presence()
@@ -145,13 +146,14 @@ class _Count:
         self._renamed = successors(state.acl)
         self._processes = Processes(state, census.coverage, self._renamed, now)
         self._remembered = set[tuple[_Key, int]]()  # with the index of each leaf under a root that has left
-        self._holders: dict[str, tuple[Holder, str]] = {}  # results of ``_merged``
+        self._holders: dict[str, Holder] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         self._latest = dict[_Key, Receipt]()
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
         self._nameless = defaultdict[tuple[str, str], list[LeafBatch]](list)  # by service and root
+        self._of_clones = defaultdict[str, list[Receipt]](list)  # by the ID of a host whose key is shared
         self._stranded = dict[_Key, Receipt]()  # of holders that do not report
         self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
         self._first_orders = dict[tuple[_Key, str], float]()  # the time of the earliest of those
@@ -205,7 +207,7 @@ class _Count:
             holder, reporter = read_ledger_name(kept.holder)
             at = kept.seen_at
             leaf = Receipt(kept.service, 0, kept.root_id, kept.index, at, kept.not_after, holder, "", at, at)
-            key = kept.service, self._merged(holder)[0]
+            key = kept.service, self._merged(holder)
             is_known = kept.root_id in self._listed or (key, kept.index) in self._remembered
             if kept.not_after > self._now and not is_known:
                 if reporter:
@@ -228,7 +230,7 @@ class _Count:
     def _note_unannounced(self, batch: HeldBatch) -> None:
         for service, (holder, reporter) in zip(batch.services, map(read_ledger_name, batch.holders), strict=False):
             if holder and not reporter:
-                key = service, self._merged(holder)[0]
+                key = service, self._merged(holder)
                 self._unannounced[key] = max(batch.index, self._unannounced[key])
 
     def _without_receipt(self, batch: LeafBatch, place: int) -> None:
@@ -321,7 +323,7 @@ class _Count:
         latest_first = sorted([*reports, *self._stand_ins()], key=attrgetter("at"), reverse=True)
         processes = set[tuple[str, Holder, str]]()  # whose latest report has been read
         for done, report in enumerate(latest_first, 1):
-            holder = self._merged(report.holder)[0]
+            holder = self._merged(report.holder)
             process = report.service, holder.at_any_address, report.reporter
             is_latest = process not in processes
             if not self._is_name_used_again(report, holder):
@@ -484,30 +486,35 @@ class _Count:
         return replace(leaf, root_id=root_id).batch if root_id else None
 
     def _key(self, leaf: Receipt) -> _Key:
-        """Return service and holder of a leaf. Machines that share key and address cannot be told apart."""
-        holder, clones = self._merged(leaf.holder)
-        if clones and leaf.root_id in self._listed and leaf.not_after > self._now:
-            self._note_unknown(leaf.service, leaf.batch)
-            self._doubts(leaf.root_id).clones[leaf.service, leaf.root_id] = clones
+        """Return service and holder of a leaf."""
+        holder = self._merged(leaf.holder)
+        if holder.host_id and holder.address and leaf.root_id in self._listed and leaf.not_after > self._now:
+            self._of_clones[holder.host_id].append(leaf)
         return leaf.service, holder
 
-    def _merged(self, text: str) -> tuple[Holder, str]:
-        """Return the holder of a caller, and the title of its host if several machines at one address use its key.
+    def note_clones(self) -> None:
+        """Doubt the leaves of a host whose machines have neither an address nor a reporter of their own.
 
-        A host may change its address, so that counts only if its key is shared.
+        One of them could confirm a change for the others.
         """
+        places = defaultdict[str, set[str]](set)
+        for (_, holder), reports in self._reports.items() if self._of_clones else ():
+            places[holder.host_id].update(report.place for report in reports if not report.is_transient)
+        for host_id, leaves in self._of_clones.items():
+            if (host := self._state.acl.host(host_id)) and not are_told_apart(host, len(places[host_id])):
+                for leaf in leaves:
+                    self._note_unknown(leaf.service, leaf.batch)
+                    self._doubts(leaf.root_id).clones[leaf.service, leaf.root_id] = host_title(host)
+
+    def _merged(self, text: str) -> Holder:
+        """Return the holder of a caller. A host may change its address, so that counts only if its key is shared."""
         if (known := self._holders.get(text)) is not None:
             return known
         holder = read_holder(text)
-        host = self._state.acl.host(holder.host_id) if holder.host_id else None
-        clones = ""
-        if host is not None and is_shared(host):
-            addresses = [machine.address for machine in machines(host)]
-            clones = host_title(host) if len(set(addresses)) < len(addresses) else ""
-        elif holder.host_id:
+        if holder.host_id and not ((host := self._state.acl.host(holder.host_id)) and is_shared(host)):
             holder = Holder(Kind.HOST, self._renamed.get(holder.host_id, holder.host_id))
-        self._holders[text] = holder, clones
-        return holder, clones
+        self._holders[text] = holder
+        return holder
 
 
 def _claimed(report: Reported, root_id: str) -> Receipt:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from caserver.server.holders.census import Census
 from caserver.server.holders.receipt import Receipt
 from caserver.server.state.stored.login import Contact
-from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, machines, with_contact
+from caserver.server.state.views.contacts import CONTACTS_MAX, are_told_apart, has_joined_again, machines, with_contact
 from tests.features.hosts.state_test import host, rotated_with
 from tests.testkit.builders.states import DAY, NOW
 from tests.unit.server.state.machine.removals_test import A, B
@@ -73,6 +73,14 @@ def test_clones_at_one_address_are_unknown_holders():
 
     remedy = "give each of them a new join string, then delete that host"
     assert found == ([], f"several machines at one address use the key of host web-1; {remedy}")
+
+
+@pytest.mark.parametrize(
+    ("proofs", "reporters", "is_unknown"),
+    [("1dx 1ey", "ab", False), ("1dx 1ey", "a", True), ("1dx 1dy 1dx", "ab", True), ("1dx 1ex 1fx 1gx", "abcd", True)],
+)
+def test_a_moved_container_is_known_by_its_reporter_although_it_keeps_its_address(proofs, reporters, is_unknown):
+    assert are_told_apart(after(proofs), len(reporters)) != is_unknown
 
 
 @pytest.mark.parametrize(("proved_at", "behind"), [(5, []), (6, ["host a1"])])

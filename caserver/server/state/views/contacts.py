@@ -38,6 +38,17 @@ def is_shared(host: Host) -> bool:
     return len(host.contacts or ()) > 1 and len(machines(host)) > 1
 
 
+def are_told_apart(host: Host, places: int) -> bool:
+    """Return whether each machine of a host has an address of its own, or one of the ``places`` from which its agents report.
+
+    A full list of contacts may lack further machines.
+    """
+    known = machines(host)
+    if len({machine.address for machine in known}) == len(known):
+        return True
+    return len({machine.disk for machine in known} - {""}) == len(known) <= min(places, CONTACTS_MAX - 1)
+
+
 def has_joined_again(former: Host, new: Contact) -> bool:
     """Return whether a join comes from the only machine of a former host, and not from a clone."""
     known = machines(former)
