@@ -148,7 +148,7 @@ def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:
     waits = found["Revocation"]
     step = (pause if found["Confirmed"] or found["Moving"] else 0) + (0 if waits["IsConfirmed"] else settle)
     last = settle if found.get("Unverified", {}).get("Total") else 0
-    seconds: int = ceil(waits["FirstStepSeconds"] + 2 * step + last + waits["PartnerSeconds"])
+    seconds: int = ceil(waits["FirstStepSeconds"] + 2 * max(step, last) + last + waits["PartnerSeconds"])
     return seconds
 
 

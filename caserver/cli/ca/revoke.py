@@ -260,7 +260,7 @@ COMMANDS = (
             Flag(
                 "settle",
                 "Least time that services get to load new files before each of the last steps, and after the withdrawal "
-                f"if a holder is unverified. The default is {SETTLE:g}s, or none if all holders have confirmed the former step. "
+                f"if a holder is unverified. The default is {SETTLE:g}s, or none if all holders are verified. "
                 "From cluster level 5 on, the revocation stores it.",
                 placeholder="duration",
                 kind=Kind.DURATION,

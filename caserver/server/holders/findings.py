@@ -66,13 +66,16 @@ def in_order(found: Iterable[tuple[Holder, FullFinding]]) -> list[FullFinding]:
     turns = Counter[tuple[int, Holder]]()
     ranked = list[tuple[tuple[int, int, str, str], FullFinding]]()
     for holder, finding in found:
-        kind = _kind(finding)
+        kind = rank_of(finding)
         turns[key := (kind, holder.owner)] += 1
         ranked.append(((kind, turns[key], finding.service, finding.holder), finding))
     return [finding for _, finding in sorted(ranked, key=lambda pair: pair[0])]
 
 
-def _kind(finding: FullFinding) -> int:
+def rank_of(finding: FullFinding | None) -> int:
+    """Return the place of a kind of holders in lists."""
+    if finding is None:
+        return 2
     if finding.reason in FAILURES or finding.last_failure:
         return 0
     if finding.is_vanished:

@@ -249,6 +249,7 @@ async def test_vanished_machines_are_only_counted_and_are_dismissed_together(fle
         1,
     )
     assert (hosts["Away"], hosts["Vanished"], hosts["Hosts"][0]["Name"]) == (1, 2, "off-1")
+    assert read(await get(world, "/v1/connect/ca/status"))["Rotation"]["Behind"][0]["Holder"] == "host off-1"
     assert read(await fleet.dismiss(vanished="")) == {"Total": 2, "Vanished": 2, "Named": []}
     assert (await fleet.survey())["Blockers"]["Total"] == 1
 

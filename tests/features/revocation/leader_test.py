@@ -80,14 +80,14 @@ async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_l
 @pytest.mark.parametrize(
     ("settings", "reason", "seconds"),
     [
-        ({"extra": {}}, "Delivered", 7),
+        ({"extra": {}}, "Delivered", 21),
         ({"extra": {"Verified": True, "Unchecked": True}}, "Delivered", 7),
-        ({"extra": {}, "configured": None}, "OlderAgent", 7),
+        ({"extra": {}, "configured": None}, "OlderAgent", 21),
         ({"extra": {}, "confirms": False}, "Written", 21),
         ({"extra": {"PortClosed": True}, "confirms": False}, "PortClosed", 21),
     ],
 )
-async def test_an_unverified_holder_is_named_and_gets_time_after_the_withdrawal(fleet, settings, reason, seconds):
+async def test_an_unverified_holder_is_named_and_gets_time_for_each_step(fleet, settings, reason, seconds):
     await fleet.checked("db-1", "db", **settings)
     await fleet.finish(host="shop-1")
 

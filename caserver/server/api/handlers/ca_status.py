@@ -28,6 +28,7 @@ from caserver.server.api.documents.holders import AtRisk, Failing, Straggler
 from caserver.server.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.holders.census import Census
+from caserver.server.holders.findings import rank_of
 from caserver.server.holders.progress import Progress, progress
 from caserver.server.holders.reasons import WORDS
 from caserver.server.node.survey import Survey
@@ -111,7 +112,8 @@ class Holder(Document, frozen=True):
     def some(cls, survey: Survey, services: Iterable[str], most: int) -> tuple[Holder, ...]:
         """Build the documents of the first holders of these services."""
         found = ((name, *each) for name in services for each in survey.census.behind.get(name, {}).items())
-        return tuple(cls.of(survey, *each) for each in nsmallest(most, found))
+        ranked = ((rank_of(survey.by_name.get((service, name))), service, name, leaf) for service, name, leaf in found)
+        return tuple(cls.of(survey, service, name, leaf) for _, service, name, leaf in nsmallest(most, ranked))
 
 
 Doubt = Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]

@@ -81,13 +81,13 @@ def next_move(verdict: Verdict, course: Course | None, calm_for: float, *, force
 
 
 def _settle_time(verdict: Verdict, course: Course) -> float:
-    """A reload command may end before its program has loaded anything, so only a verified holder needs no time at the end."""
+    """A reload command may end before its program has loaded anything, so only a verified holder needs no time."""
     evidence = verdict.evidence
     given = SETTLE if course.settle is None else course.settle
     if verdict.step is RevocationStep.WITHDRAW:
         return given if evidence.unverified else 0.0
-    is_confirmed = evidence.confirmed and not (evidence.written or evidence.has_unseen or verdict.unknown)
-    return 0.0 if is_confirmed and course.settle is None else given
+    is_verified = evidence.verified and not (evidence.unverified or evidence.has_unseen or verdict.unknown)
+    return 0.0 if is_verified and course.settle is None else given
 
 
 def judge(

@@ -27,7 +27,7 @@ def test_every_recorded_change_has_a_whole_summary() -> None:
 
     nameless = [each.text for each in found if each.text.endswith(" ")]
     assert all(each.endswith(" service ") for each in nameless)  # the recording has services with an empty name
-    revoked = {each.text.split()[1] for each, kind in found.items() if kind is BeginRevocation}
+    revoked = {each.text.split()[1] for each, kind in found.items() if issubclass(kind, BeginRevocation)}
     assert revoked >= {"host", "token", "service", "all"}
     assert {Summary("created the first root"), Summary("rotated the root")} <= found.keys()
 
