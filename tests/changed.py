@@ -44,6 +44,8 @@ TESTS = {
     "caserver/pki/post_quantum/library.py caserver/pki/handshakes.py caserver/pki/tls.py": "features/post_quantum/doctor*",
     "caserver/*restor* caserver/server/authority/post_quantum/*": "features/post_quantum/restore*",
     "caserver/server/authority/rotation/revocation*": _REVOCATION,
+    "caserver/*holder* caserver/*revocation* caserver/*restor* caserver/*/hosts.py": "features/search",
+    "caserver/server/authority/rotation/* caserver/server/state/* caserver/server/node/*": "features/search",
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
     "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
     "caserver/server/authority/grants/*": "features/grants",

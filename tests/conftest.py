@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 LONGEST = (
     "fault/drill",
     "fault/stolen_server",
+    "features/search/search",
     "sim/simulator",
     "fault/vault_errors",
     "contract/server/providers/vault/rotation",
