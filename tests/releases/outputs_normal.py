@@ -28,7 +28,7 @@ _PLACEHOLDERS = (
     (r"(?ms)^(Usage: [^\n]+\n).+", r"\1<help>\n"),
     (r"(?<=known keys are )[\w, ]+", "<keys>"),
     # The speed of the machine decides which lines of progress appear.
-    (r"(?m)^Waiting for .+\n", ""),
+    (r"(?m)^Waiting (for|up to) .+\n", ""),
 )
 _VARYING = re.compile(
     r"Index|(Level|\.level|\.level_max|\.port|\.Port|\.SerialNumber|\.Size|\.ChainBytes|\.Label)$"

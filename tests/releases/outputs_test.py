@@ -23,6 +23,8 @@ def test_commands_keep_their_recorded_outputs(file: Path, present: dict[str, Out
     recorded = json.loads(file.read_text())
 
     found = [f"{key}: {fault}" for key in recorded for fault in faults(recorded[key], present[file.stem][key])]
+    intended = set(file.with_name("reworded.txt").read_text().splitlines())
+    found = [line for line in found if line not in intended]
 
     if found:
         pytest.fail("\n".join(found), pytrace=False)

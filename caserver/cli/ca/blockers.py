@@ -127,8 +127,8 @@ def unsure(blockers: Report) -> list[str]:
     if not blockers["Unsure"]:
         return []
     text = (
-        f"The presence of {counted(blockers['Unsure'], 'holder')} is unknown, because a server has just started or was elected.\n"
-        "Such a holder may block, and -skip-away does not skip it. The servers know more within a minute."
+        f"The presence of {counted(blockers['Unsure'], 'holder')} is unknown, as for a minute after an election, or with older releases.\n"
+        "Such a holder may block, and -skip-away skips it only if it turns out to be away."
     )
     return [text]
 
