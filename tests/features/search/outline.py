@@ -32,7 +32,8 @@ class _Outline:
             self._numbers(world.withdrawn_at_restart),
             world.is_rested,
             world.orders,
-            world.clock.monotonic() - world.step_began_at >= world.orders.settle,
+            world.has_settled,
+            world.has_settled_before,
         )
 
     def _of_state(self, state):

@@ -58,6 +58,7 @@ class World:
         self.promises = Promises()
         self.orders = Orders()
         self.step_began_at = 0  # when the roots, the leader or the end of the revocation have last changed
+        self.has_settled_before = False  # the settle time had passed until then, so a timer that goes on is over
         self._step = None
         self.withdrawn_at_restart = frozenset()
         self.backup = None
@@ -75,6 +76,10 @@ class World:
     @property
     def state(self):
         return self.cluster.state
+
+    @property
+    def has_settled(self):
+        return 0 < self.orders.settle <= self.clock.monotonic() - self.step_began_at
 
     async def rest(self, seconds=0):
         """Let the connected agents follow the servers, and then wait at them for a pause and further ``seconds``."""
@@ -119,6 +124,7 @@ class World:
         self.promises = replace(self.promises, withdrawn=withdrawn)
         if (step := (self.cluster.terms, self.state.roots_index, is_unfinished(self.state))) != self._step:
             self._step = step
+            self.has_settled_before = self.has_settled
             self.step_began_at = self.clock.monotonic()
 
     def note_restart(self):
