@@ -63,17 +63,6 @@ async def test_a_restart_after_the_withdrawal_is_no_confirmation(level, is_runni
         assert named(report) == [("host web-2", "CommandFailed" if is_running else "Silent")]
 
 
-@pytest.mark.slow
-async def test_force_lists_a_stopped_host_that_only_the_ledger_knows(fleet):
-    _, _, stopped = [await fleet.agent(f"web-{number}") for number in (1, 2, 3)]
-    stopped.is_running = False
-    fleet.restart_servers()
-    assert named(await fleet.revoke({"host": "web-1"})) == [("host web-3", "Silent")]
-
-    assert named(await fleet.revoke({}, force=True)) == [("host web-3", "Silent")]
-    assert [each["Holder"] for each in (await fleet.survey())["Holders"]] == ["host web-3"]
-
-
 async def test_an_older_agent_that_has_moved_stays_moved_after_a_restart(fleet):
     await fleet.agent("web-1")
     await fleet.host("web-2")

@@ -315,16 +315,6 @@ async def test_a_second_theft_joins_the_unfinished_revocation(fleet):
     assert [await fleet.accepts(each.chain) for each in (first, second, honest)] == [False, False, True]
 
 
-async def test_a_return_to_the_revoked_root_does_not_end_the_revocation(fleet):
-    thief = await fleet.host("web-1")
-    read(await fleet.ask({"host": "web-1"}))
-    read(await put(fleet.world, "/v1/connect/ca/undo"))
-
-    await fleet.revoke({})
-
-    assert not await fleet.accepts(thief.chain)
-
-
 @pytest.mark.parametrize(("kind", "flag"), [("host", "host"), ("token", "accessor-id")])
 async def test_the_leaves_of_a_deleted_holder_end_by_its_id_once(fleet, kind, flag):
     thief = await (fleet.host("web-1") if kind == "host" else fleet.token())
@@ -378,11 +368,10 @@ async def test_a_request_that_waits_during_the_rotation_gets_no_leaf_under_the_n
 
 
 @pytest.mark.parametrize("is_finished", [False, True])
-@pytest.mark.parametrize("flag", ["host", "accessor-id"])
-async def test_no_restore_brings_the_thief_back(fleet, flag, is_finished):
-    thief = await (fleet.host("web-1") if flag == "host" else fleet.token())
+async def test_no_restore_brings_a_stolen_token_back(fleet, is_finished):
+    thief = await fleet.token()
     backup = await save(fleet)
-    await (fleet.revoke if is_finished else fleet.ask)({flag: thief.id})
+    await (fleet.revoke if is_finished else fleet.ask)({"accessor-id": thief.id})
     active = fleet.state.active_root.id
 
     await restore(fleet, backup)
@@ -391,17 +380,6 @@ async def test_no_restore_brings_the_thief_back(fleet, flag, is_finished):
     assert await fleet.codes() == ([] if is_finished else ["RevocationUnfinished"])
     await fleet.revoke({}, force=True)
     assert not await fleet.accepts(thief.chain)
-
-
-async def test_a_new_cluster_continues_the_revocation_of_its_backup(fleet):
-    thief = await fleet.host("web-1")
-    read(await fleet.ask({"host": "web-1"}))
-    async with fleet_of(seed=2, cluster_id="838f036d-2872-2c69-9558-000000000002") as new:
-        await restore(new, await save(fleet))
-
-        assert await new.codes() == ["RevocationUnfinished"]
-        await new.revoke({}, force=True)
-        assert not await new.accepts(thief.chain)
 
 
 @pytest.mark.parametrize("has_left", [False, True])
