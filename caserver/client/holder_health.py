@@ -59,7 +59,7 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
         is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
         checks += [Check("holders", f"{more} more are behind", _SEE, is_warning=True)] if is_stuck else []
-    checks += [*check_unattended(found), *_check_vanished(found), *_check_closed_ports(found)]
+    checks += [*check_unattended(found), *_check_vanished(found), *_check_closed_ports(found), *_check_unsure(found)]
     if found["Unknown"]:
         remedy = f"check those services with doctor -tls; {_SEE}"
         checks.append(
@@ -68,6 +68,17 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     if not checks:
         checks = [Check("holders", holder_counts(found) + (f", {more} still moving" if more else ""))]
     return checks + _check_unverified(found)
+
+
+def _check_unsure(found: Any) -> list[Check]:
+    """After a restart of the servers, a holder that seems to move may have stopped long ago, with a withdrawn root."""
+    unsure = [
+        holder for holder in found["Holders"] if (holder["Reason"], holder.get("Presence")) == ("Moving", "unknown")
+    ]
+    if not unsure:
+        return []
+    text = f"it is not known yet whether these holders run: {names_of({'Named': unsure, 'Total': len(unsure), 'Vanished': 0})}"
+    return [Check("holders", text, "look again in a minute", is_warning=True)]
 
 
 def _may_break(holder: Any) -> bool:
@@ -196,7 +207,7 @@ def check_blockers(found: Any, level: int) -> list[Check]:
         return []
     remedy = "repair or start these holders; for the remedies, run: caserver holders"
     if not blockers["Total"]:
-        remedy = f"only revoke -force gets past them; {blockers['Unknown']}"
+        remedy = f"{blockers['Unknown']}; otherwise only revoke -force gets past them"
     elif level >= FINISHING_LEVEL and _are_all_skippable(blockers):
         remedy = "start these holders, or dismiss those that no longer run; revoke -skip-away gets past them. See: caserver holders"
     text = f"revoke would not finish now, because it would wait for {names_of(blockers)}"

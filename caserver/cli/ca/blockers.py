@@ -90,7 +90,7 @@ def ways_past(blockers: Report, retry: Retry) -> list[str]:
         kinds += ["the unknown holders"] if blockers["Unknown"] else []
         remedy = "Repair what you can" if others else "Check your services with `caserver connect ca doctor -tls`"
         found.append(
-            f"{remedy}. Only -force gets past {' and '.join(kinds)}.\n{_FORCE_COST}. To accept that, run:\n"
+            f"{remedy}. Otherwise only -force gets past {' and '.join(kinds)}.\n{_FORCE_COST}. To accept that, run:\n"
             + retry.adding("-force")
         )
     return found

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 import pytest_asyncio
 
+from caserver.client.holder_health import check_holders
 from caserver.pki.host_proof import make_proof
 from caserver.server.holders.attendance import LINGER
 from caserver.server.internode.releases import Release
@@ -252,6 +253,16 @@ async def test_vanished_machines_are_only_counted_and_are_dismissed_together(fle
     assert read(await get(world, "/v1/connect/ca/status"))["Rotation"]["Behind"][0]["Holder"] == "host off-1"
     assert read(await fleet.dismiss(vanished="")) == {"Total": 2, "Vanished": 2, "Named": []}
     assert (await fleet.survey())["Blockers"]["Total"] == 1
+
+
+async def test_doctor_warns_until_the_holders_have_reconnected(fleet):
+    fleet.restart_servers()
+    seen = []
+    for _ in range(2):
+        seen += [check.is_warning for check in check_holders(await fleet.survey(), fleet.world.clock.now())]
+        await fleet.pass_time(1)
+
+    assert seen == [True, False]
 
 
 async def test_a_denied_service_is_foreseen(fleet):
