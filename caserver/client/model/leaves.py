@@ -27,7 +27,7 @@ from caserver.pki.post_quantum.parameters import name_of_key
 _RENEW_FROM, _RENEW_SPREAD = 0.45, 0.1  # shares of a leaf's life
 _UNKNOWN_NAMING = "?"  # no answer has it
 _PAUSE_MIN = 5.0  # seconds between two renewals of a leaf that expires soon because its root does
-_RETRY = (1.0, 30.0)  # seconds until the first and the last repetition; doubled each time
+_RETRY = (1.0, 15.0)  # seconds until the first and the last repetition; doubled each time
 _SHORT_RETRY = 7.0  # seconds until the last repetition while the servers cannot sign at all, or say when to return
 _JITTER = 0.5  # share of a pause that is random
 

@@ -146,7 +146,7 @@ class Check:
             if self._given is not None and not self._is_loading:
                 await self._follow(self._given)
                 continue
-            await wait_at_most(self._clock, RETRY[1], self._changed.wait())
+            await wait_at_most(self._clock, _ROUTINE, self._changed.wait())
             if not self._changed.is_set():  # the last result is too old
                 self.obstacle = None
                 self._on_change()
@@ -171,7 +171,8 @@ class Check:
             if self._changed.is_set():
                 return
             now, is_loaded = self._clock.monotonic(), seen.chain == given.leaf.chain and seen.has_roots is not False
-            if is_loaded or now >= alarm_at:
+            is_still_closed = self.is_closed and seen.failure is None  # so no restart has closed it
+            if is_loaded or is_still_closed or now >= alarm_at:
                 self._note(given, seen, is_loaded=is_loaded)
             if is_loaded:
                 soon.reset()

@@ -30,7 +30,7 @@ Command = tuple[str, ...]
 
 TIMEOUT = 30.0  # seconds for one run
 PAUSE = 5.0  # seconds between the end of a run and the next one
-RETRY = (5.0, 30.0)  # seconds until the first and the last repetition; doubled each time
+RETRY = (5.0, 15.0)  # seconds until the first and the last repetition; doubled each time
 
 _log = structlog.get_logger("caserver.workload")
 

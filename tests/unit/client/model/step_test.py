@@ -88,7 +88,7 @@ def test_a_leaf_that_expires_soon_with_its_root_is_not_renewed_all_the_time():
     assert client.sign(client.issue(seconds=61)).after(0).due_in == 5
 
 
-@pytest.mark.parametrize(("chance", "first", "last"), [(0, 1, 30), (1, 0.5, 15)])
+@pytest.mark.parametrize(("chance", "first", "last"), [(0, 1, 15), (1, 0.5, 7.5)])
 def test_failures_are_repeated_ever_more_rarely(chance, first, last):
     client = Client()
     pauses = [client.take(Failed({"web": chance})).due_in for _ in range(12)]

@@ -182,7 +182,7 @@ async def test_check_finds_a_reload_that_loads_nothing_and_repeats_it(rig, step,
         assert await rig.after(GRACE - 1, steps[step]) == (*had, True, None)
         for _ in range(100):
             assert await rig.after(2) == (*had, True, Obstacle.NOT_LOADED)
-        assert 6 <= len(rig.ran) <= 11
+        assert 12 <= len(rig.ran) <= 15
         rig.ignores = False
         assert await rig.after(35) == (*[("AB", "BA"), ("AB", "B"), ("B", "B")][step], True, None)
 
@@ -260,7 +260,7 @@ async def test_a_closed_port_is_no_obstacle_and_a_program_that_starts_is_checked
         assert await rig.after(GRACE - 1, rig.rotate) == ("A", "A", True, None)  # it may only restart
         assert await rig.after(2) == ("AB", "BA", False, None)
         for change in (rig.host.shorten, rig.host.renew, rig.host.shorten, rig.host.withdraw):
-            await rig.after(GRACE + 1, change)
+            await rig.after(GRACE - 2, change)
         assert await rig.after(0) == ("B", "B", False, None)
         assert (rig.effect.port_closed, rig.effect.unchecked, rig.effect.verified) == (True, True, False)
         assert rig.effects.has_failed("web")
