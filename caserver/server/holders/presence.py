@@ -82,6 +82,7 @@ class Sightings(Struct):
     lists: dict[tuple[Holder, str], Attendance] = field(default_factory=dict)  # the latest list of services of each
     unnamed: dict[Holder, Sighting] = field(default_factory=dict)  # older agents and other clients; also by owner
     hosts: dict[str, Sighting] = field(default_factory=dict)  # by ID
+    waiting: dict[Holder, list[Attendance]] = field(default_factory=dict)  # the lasting contacts of named processes
 
     def add(self, record: Attendance, holder: Holder, sighting: Sighting) -> None:
         """Enter a record of this holder."""
@@ -91,10 +92,16 @@ class Sightings(Struct):
             for caller in (holder, holder.owner):
                 self.unnamed[caller] = sighting.joined(self.unnamed.get(caller))
             return
+        if sighting.presence is Presence.CONNECTED:
+            self.waiting.setdefault(holder, []).append(record)
         key = holder.at_any_address, record.reporter
         self.named[key] = sighting.joined(self.named.get(key))
         if record.listed_at and record.listed_at >= self.lists.get(key, record).listed_at:
             self.lists[key] = record
+
+    def expects_report(self, holder: Holder, service: str) -> bool:
+        """Return whether a connected process may serve a service. Its first report comes seconds after its first leaf."""
+        return any(not record.listed_at or service in record.services for record in self.waiting.get(holder, ()))
 
     def of_unnamed(self, holder: Holder, *, is_latest: bool) -> Sighting | None:
         """Return the contacts of a client that names only its token in its queries.

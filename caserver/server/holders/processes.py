@@ -42,7 +42,10 @@ class Processes:
         """Return the process of a holder that does not report."""
         if isinstance(leaf, PodReceipt):  # its signer says when it ends
             return Process(None, Sighting(Presence.UNKNOWN))
-        contacts = self.sightings.of_unnamed(self._caller(leaf.holder), is_latest=True)
+        caller = self._caller(leaf.holder)
+        contacts = self.sightings.of_unnamed(caller, is_latest=True)
+        if not leaf.cache and self.sightings.expects_report(caller, leaf.service):
+            contacts = Sighting(Presence.CONNECTED)
         sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
         return self._process(holder, None, self._coverage.checked(sighting, self._now))
 

@@ -54,6 +54,15 @@ async def test_a_host_is_connected_while_its_query_waits(fleet, path):
     assert (await blockers(fleet), (await fleet.presence())["web-1"]) == ([("host web-1", "Away")], "away")
 
 
+async def test_an_agent_is_connected_before_its_first_report(fleet):
+    host = await fleet.host("web-1")
+
+    query = await waiting(fleet.world, f"/v1/connect/ca/roots?reporter={'0' * 16}&index=9999&token={host.token}")
+
+    assert (await blockers(fleet), (await fleet.presence())["web-1"]) == ([], "connected")
+    query.cancel()
+
+
 async def test_a_query_without_a_token_leaves_no_record(fleet):
     before = fleet.world.node.receipts.number
 

@@ -88,12 +88,12 @@ async def test_a_failed_command_is_repeated_ever_more_rarely_until_it_succeeds()
     programs.problems = ["exit code 1"] * 8
     async with running(programs) as commands:
         commands.add(RELOAD, lambda: done.append("web"))
-        await programs.clock.advance(180)
+        await programs.clock.advance(100)
         assert not done
         await programs.clock.advance(5)
 
     assert done == ["web"]
-    assert [at for at, _ in programs.begun] == [0, 5, 15, 35, 65, 95, 125, 155, 185]
+    assert [at for at, _ in programs.begun] == [0, 5, 15, 30, 45, 60, 75, 90, 105]
 
 
 async def test_a_command_that_was_removed_from_the_settings_is_not_repeated() -> None:
