@@ -14,6 +14,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, NotLeader, ProviderUnavailable
 from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
+from caserver.server.holders.identity import holder_of
 from caserver.server.node.leaf_cache import CachedLeaf
 from caserver.server.operations.ca import (
     ChangeConfiguration,
@@ -22,14 +23,18 @@ from caserver.server.operations.ca import (
     MakeCSR,
     Plan,
     PlannedRequest,
+    ReadRevocation,
     Revoke,
     RotateRoot,
     SignLeaves,
+    Terms,
     UndoRotation,
 )
 from caserver.server.operations.cluster import FinishUpgrade, ReadAt, ReadIndex, ReadServers, TransferLeadership
+from caserver.server.operations.revocation import DismissHolders, Orders
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.removals import barred_roots
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState, Index, Stolen
 from tests.sim.defects import is_expected, named, traced
 from tests.sim.node import DATACENTER, Life, Setting
@@ -45,6 +50,9 @@ KEYS = 4  # for each service
 CONDITIONAL = 0.3  # share of changes that require a certain current configuration
 ROTATIONS = 0.2  # share of changes that only ask for a new root
 FORCED = 0.1  # share of changes without cross-signing
+HOLDER = holder_of(None, "192.0.2.1")
+MANUAL = 0.25  # share of revocations without orders
+ORDERS = (Orders(), Orders(hold=True), Orders(skip_away=True), Orders(settle=0.0, skip_away=True))
 TIMEOUT = 25.0  # seconds for a request
 SERVICES = ("web", "api", "db", "mail", "cache")
 _SERVER = {"Address": "https://vault:8200", "Token": "s.t"}
@@ -320,10 +328,28 @@ class Clients:
         await self.begin(life, kind(), None)
 
     async def revoke(self, life: Life) -> None:
-        """Begin or continue a revocation. The simulator of the mesh also withdraws its roots."""
+        """Begin or continue a revocation. From level 5 on, mostly give the leader orders, and dismiss a holder."""
         caller = life.caller(self.request_id())
         stolen = self.chance.choice((Stolen("service", self.service()), Stolen("all"), None))
-        await self.ask(life, lambda: life.leader.execute(caller, Revoke(stolen)))
+        if life.state.level < PRESENCE_LEVEL or self.chance.random() < MANUAL:
+            await self.ask(life, lambda: life.leader.execute(caller, Revoke(stolen)))
+            return
+        if life.state.trust_domain is not None:  # the other clients name no holder
+            held = SignLeaves((self.csr(life.state.trust_domain, self.service()),), Terms(holder=HOLDER))
+            await self.ask(life, lambda: life.leader.execute(life.caller(), held))
+        request = Revoke(stolen, orders=self.chance.choice(ORDERS))
+        await self.ask(life, lambda: life.leader.execute(caller, request))
+        self.setting.witness.count("orders answered")
+        await self._dismiss_one(life)
+
+    async def _dismiss_one(self, life: Life) -> None:
+        """Read the revocation, and dismiss a holder that is behind; without one, the vanished machines."""
+        report = await self.ask(life, lambda: life.leader.execute(life.caller(), ReadRevocation()))
+        caller = life.caller(self.request_id())
+        request = DismissHolders(self.chance.choice([holder for _, holder in report.behind] or [None]))
+        answer = await self.ask(life, lambda: life.leader.execute(caller, request))
+        self.setting.witness.client_saw(answer.index)
+        self.setting.witness.count("holders dismissed" if answer.holders.total else "no holder dismissed")
 
     async def install_chain(self, life: Life) -> None:
         """Have the CSR signed by the company; after a ``distrust``, by its next root."""

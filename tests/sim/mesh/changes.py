@@ -6,15 +6,18 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
+from tests.sim.mesh.faults import with_command
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Backup
-from tests.sim.mesh.revocations import Result
+from tests.sim.mesh.presence import EVERY, SHOWN_WITHIN
+from tests.sim.mesh.revocations import Result, TerminalClosed
 from tests.sim.mesh.verifiers import by_search
 
 if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 Change = Callable[["World"], None]
+STEPS = ("rotate", "shorten", "withdraw")  # of a revocation
 _QUERY = 27  # seconds of a blocking query
 _REISSUE = 45  # seconds: the window of a small mesh, and the time for services to reload
 
@@ -162,6 +165,49 @@ def restore_and_revoke(world: World) -> None:
     revoke_service_without_force(world)
 
 
+def revoke_and_lose_terminal_and_leader(world: World, step: str = "") -> None:
+    """Both end during one step. The former leader returns when the next one has had the time to finish."""
+    world.revocations.closes_at = step or world.chance.choice(STEPS)
+    try:
+        revoke_service_without_force(world)
+    except TerminalClosed:
+        world.has_faults = True
+        world.pass_time(world.chance.choice((0, 0.3, 3)))
+        leader = world.cluster.leader or world.chance.choice([*world.cluster.servers.values()])
+        leader.kill()
+        world.revocations.leave_to_the_leader()
+        leader.start()
+    finally:
+        world.revocations.closes_at = ""
+
+
+def revoke_and_only_repair(world: World) -> None:
+    """A failing reload blocks the command. The operator repairs the program, and types nothing more."""
+    program = with_command(world)
+    program.fails = True
+    world.has_faults = True
+    try:
+        revoke_host_without_force(world)
+    finally:
+        program.fails = False
+    world.revocations.leave_to_the_leader()
+
+
+def revoke_and_skip_away(world: World) -> None:
+    """A host is off during the revocation, and then boots with its old files."""
+    if not world.revocations.leader_finishes:
+        revoke_service_without_force(world)
+        return
+    host = world.chance.choice(world.hosts)
+    host.kill()
+    world.pass_time(SHOWN_WITHIN + EVERY)
+    try:
+        _revoke(world, force=False, **{"service": world.chance.choice(world.hosts).services[0], "skip-away": "true"})
+    finally:
+        host.stop_programs()
+        host.start()
+
+
 def _revoke(world: World, *, force: bool, **stolen: str) -> Result:
     try:
         return world.operator.revoke(force=force, **stolen)
@@ -205,6 +251,7 @@ def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
 REVOCATIONS: tuple[Change, ...] = (
     *(revoke_host, revoke_service, revoke_host_without_force, revoke_service_without_force),
     *(restart_servers_and_revoke, restore_and_revoke),
+    *(revoke_and_lose_terminal_and_leader, revoke_and_only_repair, revoke_and_skip_away),
 )
 CHANGES: tuple[Change, ...] = (
     *(

@@ -20,6 +20,7 @@ class MeshLoop(VirtualLoop):
         super().__init__()
         self._clock_resolution = 1e-6  # after months, a float cannot hold nanoseconds
         self._skipped = 0.0
+        self.skipped_at = 0.0  # the last skip, as ``lived``
 
     @property
     def wall(self) -> float:
@@ -39,6 +40,7 @@ class MeshLoop(VirtualLoop):
         heapq.heapify(self._scheduled)
         self.pass_time(seconds)
         self._skipped += seconds
+        self.skipped_at = self.lived
 
 
 class MachineClock:

@@ -26,6 +26,7 @@ from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import encoded_state, unpack
 from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.node.snapshot_checks import verified
+from caserver.server.node.survey import Survey
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.ports import CLOCK_SKEW_MAX, Committed, KeyReport, Leadership, NotCommitted
 from caserver.server.raft.status import PeerStatus, RaftStatus
@@ -80,6 +81,7 @@ class Cluster:
         self.known_level = world.plan.level
         self.leader: Server | None = None
         self.term = 0
+        self.changed_at = 0.0  # of the processes, links or clocks; as ``MeshLoop.lived``
 
     @property
     def linked(self) -> list[Server]:
@@ -92,6 +94,7 @@ class Cluster:
 
     def refresh(self) -> None:
         """Follow a change of the processes, links or clocks."""
+        self.changed_at = self._world.loop.lived
         if self.leader not in self.linked or len(self.linked) == 1:
             self.leader = None
             self._world.loop.call_later(self._world.noise.uniform(*_ELECTION), self._elect, context=self._world.context)
@@ -117,6 +120,7 @@ class Cluster:
     def commit(self, command: Any) -> Any:
         result = self.machine.apply(self.machine.encode(self._world.parts.command(command)))
         self._world.witness.committed(command)
+        self._world.revocations.committed(command)
         for each in self.linked:
             each.log.follow()
         return result
@@ -206,6 +210,10 @@ class Server:
             self._world.kill(self.process)
             self.process = None
             self._cluster.refresh()
+
+    async def survey(self) -> Survey:
+        """Return the holders as the commands and the page get them from this server."""
+        return await self._server.node.surveyor.current()
 
     def accept(self) -> Connection:
         return Connection(self._front, self._entrance)

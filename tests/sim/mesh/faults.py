@@ -88,14 +88,14 @@ def servers_restart_meanwhile(world: World) -> Iterator[None]:
 
 
 def command_fails(world: World) -> Iterator[None]:
-    program = _with_command(world)
+    program = with_command(world)
     with _meanwhile(world, partial(setattr, program, "fails", True), at_once=0.6):
         yield
     program.fails = False
 
 
 def command_is_slow(world: World) -> Iterator[None]:
-    program = _with_command(world)
+    program = with_command(world)
     program.slowness = world.chance.choice((3, 9, 25))  # the agent ends a command after 30 s
     yield
     program.slowness = 0.0
@@ -109,7 +109,7 @@ def disk_full(world: World) -> Iterator[None]:
     host.is_full = False
 
 
-def _with_command(world: World) -> Service:
+def with_command(world: World) -> Service:
     program = world.chance.choice([each for host in world.hosts for each in host.programs.values() if each.way])
     world.note(f"== the fault hits {program}")
     return program

@@ -57,6 +57,7 @@ class Host:
         self.uplink = Uplink(world, name, self.clock, partial(world.witness.received, self))
         self.images: list[tuple[Path, str]] = []  # copies of the disk, each with ``id``
         self._numbers = count()  # of the copies
+        self.changed_at = 0.0  # the last start, reload or end of its agent; as ``MeshLoop.lived``
         self.process = None
         self.agent: Agent | None = None
         self.servers: Servers | None = None  # as its agent calls them
@@ -66,6 +67,7 @@ class Host:
 
     def start(self) -> None:
         if self.process is None:
+            self.changed_at = self._world.loop.lived
             self.clock.boot()
             self.process = self._world.process(self.name)
             self._world.witness.started(self)
@@ -73,12 +75,14 @@ class Host:
 
     def kill(self) -> None:
         if self.process is not None:
+            self.changed_at = self._world.loop.lived
             self._world.kill(self.process)
             self.process = self.agent = None
 
     def reload(self) -> None:
         if self.agent is not None:
             self._world.witness.started(self)
+            self.changed_at = self._world.loop.lived
             self.agent.reload()
 
     def save_image(self) -> None:

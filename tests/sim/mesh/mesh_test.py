@@ -1,6 +1,7 @@
 """The mesh keeps its invariants, and its simulator finds planted bugs."""
 
 from collections import Counter
+from functools import cache
 
 import pytest
 
@@ -43,14 +44,23 @@ FOUND = {
 }
 
 
+@cache
+def without(bug):
+    """Run the plan of a bug without the bug. Tests with the same plan share the run."""
+    plan, _ = FOUND[bug]
+    first = next(name for name, (other, _) in FOUND.items() if other is plan)
+    return simulate(plan) if bug == first else without(first)
+
+
 def test_months_of_faults_and_changes():
-    reports = [simulate(drawn(seeded(seed))) for seed in (3, 7)]
+    reports = [simulate(drawn(seeded(seed), 5)) for seed in (3, 7)]
     counts = sum((each.counts for each in reports), Counter())
 
     assert [each.violation for each in reports] == ["", ""]
     assert sum(each.days for each in reports) > 60
     for invariant in ("health", "accepted", "withdrawn", "foreign", "given", "recovered", "traded", "delivered"):
         assert counts[f"checked: {invariant}"] > 100
+    assert counts["checked: present"] > 100
     assert sum(count for name, count in counts.items() if name.startswith("exempt")) < counts["checked: health"] / 10
 
 
@@ -76,11 +86,11 @@ def test_a_seed_always_gives_the_same_trace():
 
 
 def test_programs_with_old_roots_are_checked():
-    assert simulate(ROTATION).counts["checked: old roots"] > 100
+    assert without("the old root goes on day six").counts["checked: old roots"] > 100
 
 
 def test_ready_names_the_repair_of_a_root_from_the_future():
-    assert simulate(FUTURE).counts["ready names undo"] == 1
+    assert without("a leaf from the future is used").counts["ready names undo"] == 1
 
 
 def test_ready_names_the_repair_of_a_root_from_the_past():
@@ -96,7 +106,7 @@ def test_ready_names_the_repair_of_a_root_from_the_past():
 def test_a_planted_bug_is_found(bug):
     plan, invariant = FOUND[bug]
 
-    assert simulate(plan).violation == ""
+    assert without(bug).violation == ""
     assert simulate(plan, PLANTED[bug]).violation.startswith(f"{invariant}: ")
 
 

@@ -7,7 +7,7 @@ import io
 import ssl
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPResponse
 from types import SimpleNamespace
@@ -39,6 +39,7 @@ class Uplink:
     is_cut: bool = False
     loss: float = 0.0  # share of answers that a reset replaces
     other: Cluster | None = None  # answers in place of the servers of the mesh
+    keys: dict[str, str] = field(default_factory=dict)  # the seeded replacement of each idempotency key
 
     def client(self, settings: ClientSettings) -> Client:
         return _Client(settings, self)
@@ -102,7 +103,8 @@ class _Wire:
         options = ", ".join(filter(None, ("close", headers.get("Connection"))))
         headers = {**headers, "Host": self._server.name, "Connection": options, "Content-Length": len(body or b"")}
         if "Idempotency-Key" in headers:  # the client draws it from the system
-            headers["Idempotency-Key"] = self._world.noise.randbytes(16).hex()
+            seeded = self._world.noise.randbytes(16).hex()
+            headers["Idempotency-Key"] = self._uplink.keys.setdefault(headers["Idempotency-Key"], seeded)
         head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._far.send(f"{method} {target} HTTP/1.1\r\n{head}\r\n".encode() + (body or b""))
         reader = _Reader(self._receive)

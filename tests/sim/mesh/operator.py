@@ -42,12 +42,12 @@ class Operator:
         self._deleted: list[str] = []
         self.backups: list[Backup] = []
 
-    def call(self, method: str, path: str, body: Any = None, *, at: str = "", **query: str) -> Answer:
+    def call(self, method: str, path: str, body: Any = None, *, at: str = "", key: str = "", **query: str) -> Answer:
         world = self._world
         at = at or world.noise.choice([each.name for each in world.cluster.linked] or NAMES)
         settings = ClientSettings(f"https://{at}:8501", Secret(MANAGEMENT), verify=False)
         data = json.dumps(body).encode() if isinstance(body, dict) else body
-        return self._uplink.client(settings).call(method, path, query=query, body=data)
+        return self._uplink.client(settings).call(method, path, query=query, body=data, idempotency_key=key)
 
     # -- hosts
 

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from msgspec.structs import asdict, replace
 
-from caserver.cli.ca.revoke import Run
 from caserver.client.feed import Feed
 from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.clocks import SKEW
@@ -82,16 +81,23 @@ def _without_holders(command):
 
 def _reading(change):
     """Return a ``revoke`` that changes each answer before it uses it."""
-    return Parts(revoke=lambda send, *args, **options: Run(lambda query: change(send(query)), *args, **options))
+    return Parts(revoke=lambda ask: lambda query: change(ask(query)))
 
 
 def _done_at_the_withdrawal(answer):
     return answer | {"RootIDs": [], "Behind": []} if answer.get("Step") == "withdraw" else answer
 
 
-def _waits_for_restarts(answer):
-    due = answer.get("DueSeconds")
-    return answer | {"MayWithdraw": False, "ReissueSeconds": due} if due else answer
+def _waits_for_restarts(ask):
+    due = 0
+
+    def without_force_while_due(query):
+        nonlocal due
+        answer = ask({} if due else query)
+        due = answer.get("DueSeconds")
+        return answer | {"MayWithdraw": False, "ReissueSeconds": due} if due else answer
+
+    return without_force_while_due
 
 
 def _first_by_name(answer):
@@ -102,7 +108,7 @@ OF_REVOKE = {
     "agents report what they have received": Parts(feed=_reports_what_it_received),
     "servers forget holders at a restart": Parts(command=_without_holders),
     "revoke succeeds before the last confirmation": _reading(_done_at_the_withdrawal),
-    "-force waits for a planned restart": _reading(_waits_for_restarts),
+    "-force waits for a planned restart": Parts(revoke=_waits_for_restarts),
     "one caller fills the list of holders": _reading(_first_by_name),
 }
 PLANTED = {

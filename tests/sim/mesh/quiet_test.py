@@ -27,6 +27,7 @@ def run(story) -> None:
 def test_an_idle_agent_gets_an_answer_every_half_hour_and_signs_in_between():
     def story(world: World) -> None:
         since, before = len(world.trace), world.counts["signs of life"]
+        world.presence.expects_faults = False
         world._wait(1800)
         signs = (world.counts["signs of life"] - before) / len(world.hosts)
         hosts = sorted(host for _, host, _, target in answers(world, since) if target != "/v1/acl/join")

@@ -1,9 +1,12 @@
 """Runs the real ``revoke``, and compares what it says with what the programs have loaded.
 
 * in effect: when it reports success, no program with a command accepts a stolen leaf or refuses an honest one. With
-  ``-force``, this holds for each program that the result does not list.
+  ``-force``, this holds for each program that the result does not list. The same holds at the moment when the leader ends a
+  revocation by itself, and for a skipped host after its return.
+* skipped: ``-skip-away`` skips only hosts that were out of contact. "unharmed" and "in effect" hold for all other hosts.
 * unharmed: without ``-force``, no handshake between honest programs fails because of a revocation.
 * finishes: once the faults have ended, it finishes without ``-force``, also after a restart of all servers or a restore.
+  If the operator has left it to the leader, it finishes without any command.
 * listed: when it stops, it lists each program with a command that lacks the new root.
 * bounded: with ``-force`` it ends in time, whatever the holders do.
 * advice: it shows no text from a report, and gives no honest holder the obstacle that a liar has sent.
@@ -13,26 +16,37 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
-from caserver.cli.ca.revoke import SETTLE
+from caserver.cli.ca.holders import SETTLE
+from caserver.cli.ca.revoke_steps import Run
+from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.flags import CommandFailed
-from caserver.client.client import ClientError
+from caserver.client.client import ClientError, new_idempotency_key
+from caserver.client.holder_health import FINISHING_LEVEL
 from caserver.server.state.machine.expiry import unexpired
-from caserver.server.state.machine.revocation import is_unfinished
+from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.stored.commands import EndRevocation
 from tests.sim.mesh.liars import SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
 
 if TYPE_CHECKING:
+    from tests.sim.mesh.host import Host
     from tests.sim.mesh.world import World
 
 Result = Mapping[str, Any]
+Ask = Callable[[Mapping[str, str] | None], Result]  # sends a write; None only reads the revocation
 PATIENCE = 150.0  # seconds after which the operator interrupts a command without -force during a fault
 FORCED_WITHIN = 240.0  # seconds: a window of 30, and for each of three steps 45 for slow holders and 7 to settle
 _ENDLESS = 3600.0  # seconds that were not skipped
 _ATTEMPTS = 6  # failed requests after which the operator interrupts the command
+
+
+class TerminalClosed(ClientError):
+    """The command has ended at the step ``Revocations.closes_at``."""
 
 
 class Revocations:
@@ -41,7 +55,12 @@ class Revocations:
     def __init__(self, world: World) -> None:
         self._world = world
         self.pending: Mapping[str, str] | None = None  # flags of a command without -force that has not finished
-        self.is_patient = False  # such a command runs
+        self.is_unattended = False  # the operator sends no further command while the leader goes on
+        self.closes_at = ""  # the step at which the terminal closes
+        self._is_patient = False  # a command without -force runs
+        self._is_forced = False  # the latest command had -force
+        self._has_ended = False  # the leader has ended a revocation in this episode, without -force
+        self._absent: set[Host] = set()  # out of contact when the operator typed -skip-away
         self._stolen: set[Certificates] = set()
         self._roots: dict[Service, set[Certificate]] = {}  # that the revocation takes from each program
         self._links: set[Certificate] = set()  # that it may take out of chains
@@ -57,6 +76,27 @@ class Revocations:
         """Whether waiting protects the programs. Servers without reports know only what they have sent."""
         return self._world.cluster.takes_reports or not self._world.has_faults
 
+    @property
+    def leader_finishes(self) -> bool:
+        """Whether the cluster has the level for that."""
+        return self._world.cluster.machine.state.level >= FINISHING_LEVEL
+
+    @property
+    def leader_goes_on(self) -> bool:
+        """Whether a revocation is unfinished, and needs no command."""
+        state = self._world.cluster.machine.state
+        course = course_of(state)
+        return is_unfinished(state) and course is not None and not course.is_held
+
+    @property
+    def is_settling(self) -> bool:
+        """Whether a skip of time would use up the seconds that the leader gives a program to notice its files."""
+        return self.leader_goes_on and any(program.is_loading for program in self._programs)
+
+    def is_patient(self, step: Any) -> bool:
+        """Whether a command of the log is a step of a revocation without ``-force``."""
+        return self._is_patient or step.request_id.startswith("revocation ")  # the leader's own
+
     def run(
         self,
         flags: Mapping[str, str],
@@ -68,19 +108,21 @@ class Revocations:
         """Run the command; ClientError if it fails, or the operator interrupts it. ``heard`` gets each answer."""
         world, began, failures = self._world, self._world.loop.lived, 0
         settle = None if world.cluster.takes_reports else SPREAD + SETTLE  # as the manual says
+        only_reads = self.is_unattended and self.leader_goes_on and not force  # as on the page
+        key = new_idempotency_key()
         self._begin(flags, force=force)
 
-        def send(query: Mapping[str, str]) -> Result:
+        def ask(query: Mapping[str, str] | None) -> Result:
             nonlocal failures
             world.witness.is_abrupt |= world.has_faults and (force or not self._is_safe)
             try:
-                answer = world.operator.call("PUT", "/v1/connect/ca/revoke", **query).json()
+                answer = self._request(None if only_reads else query, key)
             except ClientError as exc:
                 if (failures := failures + 1) == _ATTEMPTS:
                     raise
                 raise CommandFailed(str(exc)) from exc
-            self._check_advice(answer)
             heard(answer)
+            self._check_answer(answer)
             return answer
 
         def wait(seconds: float) -> None:
@@ -94,15 +136,47 @@ class Revocations:
             with suppress(ClientError):
                 world.programs.follow()
 
+        send = world.parts.revoke(ask)
+        command = partial(Watch, send, partial(send, None)) if self.leader_finishes else partial(Run, send)
         try:
-            self.is_patient = not force
-            result = world.parts.revoke(send, wait, self._told, force=force, settle=settle).finish(flags)
+            self._is_patient = not force
+            result = command(wait, self._told, force=force, settle=settle).finish(flags)
         except CommandFailed as exc:
             raise ClientError(str(exc)) from exc
         finally:
-            self.is_patient = False
+            self._is_patient = False
         self._judge(result, force=force)
         return result
+
+    def _request(self, query: Mapping[str, str] | None, key: str) -> Result:
+        call = self._world.operator.call
+        if query is None:
+            return call("GET", "/v1/connect/ca/revocation").json()
+        self._world.counts["revoke sends a write"] += 1
+        return call("PUT", "/v1/connect/ca/revoke", key=key if "finish" in query else "", **query).json()
+
+    def leave_to_the_leader(self) -> None:
+        """Send no request for a while. Afterwards, the operator only reads how far the leader is."""
+        world = self._world
+        end = world.loop.lived + PATIENCE
+        self.is_unattended = True
+        while self.leader_goes_on and world.loop.lived < end:
+            world.pass_time(1)
+            with suppress(ClientError):
+                world.programs.follow()
+
+    def committed(self, command: Any) -> None:
+        """Judge the end of a revocation at once. A command sees it only later, and none may run."""
+        world = self._world
+        state = world.cluster.machine.state
+        if not isinstance(command, EndRevocation) or is_unfinished(state) or not course_of(state) or self._is_forced:
+            return
+        world.event(f"the leader ends a revocation {'during' if self._is_patient else 'without'} a command")
+        self._has_ended = True
+        if self.is_unattended:
+            self.pending = None
+        if self._can_judge():
+            self._check_effect([program for program in self._holders() if program.host not in self._absent])
 
     def _begin(self, flags: Mapping[str, str], *, force: bool) -> None:
         world, now = self._world, self._world.loop.wall
@@ -118,6 +192,10 @@ class Revocations:
                 if not by_both(client.loaded.chain, server.loaded.roots, now)
             ]
         self.pending = None if force else flags
+        self._is_forced = force
+        if "skip-away" in flags:
+            self._absent.update(host for host in world.hosts if not world.presence.can_call(host))
+            self._pairs = [pair for pair in self._pairs if self._absent.isdisjoint((pair[0].host, pair[1].host))]
         if force or not self._is_safe:
             self._pairs = []
 
@@ -132,14 +210,31 @@ class Revocations:
         world.counts.update(f"revoke names {entry['Reason']}" for each in listed for entry in _entries(result, each))
         if not is_unfinished:
             self.pending = None
-        if not world.cluster.takes_reports:
-            world.counts["exempt: the servers of a revocation take no reports"] += 1
-        elif world.has_wrong_servers():
-            world.counts["exempt: a wrong clock of a server decides who holds a valid leaf"] += 1
-        elif is_unfinished:
+        if not self._can_judge():
+            return
+        if is_unfinished:
             self._check_listed(listed)
         else:
-            self._check_effect([each for each in self._holders() if not (force and each in listed)])
+            passed = [program for program in listed if force or _is_skipped(result, program)]
+            self._check_effect([program for program in self._holders() if program not in passed])
+
+    def _can_judge(self) -> bool:
+        world = self._world
+        if not world.cluster.takes_reports:
+            world.counts["exempt: the servers of a revocation take no reports"] += 1
+            return False
+        if world.has_wrong_servers():
+            world.counts["exempt: a wrong clock of a server decides who holds a valid leaf"] += 1
+            return False
+        return True
+
+    def _check_answer(self, answer: Result) -> None:
+        self._check_advice(answer)
+        for program in filter(partial(_is_skipped, answer), self._programs):
+            self._world.check("skipped", program.host not in self._absent and f"{program} was in contact")
+        if answer["RootIDs"] and answer.get("Step") == self.closes_at:
+            self._world.event(f"the terminal closes at the step {self.closes_at}")
+            raise TerminalClosed("SIGHUP")
 
     def _check_advice(self, answer: Result) -> None:
         check = self._world.check
@@ -203,12 +298,23 @@ class Revocations:
             self._world.check("finishes", result["RootIDs"] and f"revoke stops without a fault: {_behind(result)}")
 
     def end_episode(self) -> None:
-        self._pairs, self._links = [], set()
+        if self._absent and self._has_ended:
+            self._world.event("skipped hosts have returned")
+            self._check_effect(self._holders())
+        self._pairs = []
+        self._links = set()
+        self._absent = set()
+        self._has_ended = False
+        self.is_unattended = False
 
 
 def _behind(result: Result) -> str:
     found = [f"{each['Service']} on {each['Holder']} ({each['Reason']})" for each in result["Behind"]]
     return f"{found}; unknown: {result['Unknown'] or 'none'}"
+
+
+def _is_skipped(result: Result, program: Service) -> bool:
+    return any(entry.get("IsSkipped") for entry in _entries(result, program))
 
 
 def _entries(result: Result, program: Service) -> list[Mapping[str, str]]:

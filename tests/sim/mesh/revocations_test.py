@@ -1,6 +1,6 @@
 """``revoke`` says only what programs have in effect, and the simulator finds a ``revoke`` that says more."""
 
-from functools import partial
+from functools import cache, partial
 
 import pytest
 
@@ -12,8 +12,13 @@ from tests.sim.mesh.world import simulate
 WAITS, FORCES = changes.revoke_host_without_force, changes.revoke_host
 
 
-def story(change, *faults):
-    return Plan(1, [Episode(faults, change, seconds=0)], uses_caches=False)
+def story(change, *faults, **settings):
+    return Plan(1, (Episode(faults, change, seconds=0),), uses_caches=False, **settings)
+
+
+without_a_bug = cache(simulate)
+REPAIR = story(changes.revoke_and_only_repair)
+SKIP = story(changes.revoke_and_skip_away)
 
 
 def reload_fails(world):
@@ -41,20 +46,21 @@ def liar(lie, kind="token"):
     return fault
 
 
+FLOOD = story(FORCES, reload_fails, liar(liars.makes_up_names), level=4)  # there, the command takes each step
 # The bug, a run that shows it, and the invariant that it breaks.
 FOUND = {
-    "agents report what they have received": (story(WAITS, reload_fails), "unharmed"),
+    "agents report what they have received": (REPAIR, "unharmed"),
     "servers forget holders at a restart": (story(changes.restart_servers_and_revoke), "finishes"),
-    "revoke succeeds before the last confirmation": (story(WAITS), "in effect"),
+    "revoke succeeds before the last confirmation": (SKIP, "in effect"),
     "-force waits for a planned restart": (story(FORCES, liar(liars.restarts_never, "joined")), "bounded"),
-    "one caller fills the list of holders": (story(FORCES, reload_fails, liar(liars.makes_up_names)), "in effect"),
+    "one caller fills the list of holders": (FLOOD, "in effect"),
 }
 
 
 @pytest.mark.parametrize("bug", OF_REVOKE)
 def test_a_planted_bug_is_found(bug):
     plan, invariant = FOUND[bug]
-    report = simulate(plan)
+    report = without_a_bug(plan)
 
     assert (report.violation, report.counts["checked: in effect"] > 0) == ("", True)
     assert simulate(plan, OF_REVOKE[bug]).violation.startswith(f"{invariant}: ")
@@ -68,6 +74,33 @@ def test_revoke_names_each_cause_among_lies_and_finishes_after_the_repair():
     assert (report.violation, named) == ("", {"CommandFailed", "WriteFailed", "Silent"})
     assert report.counts["revoke finishes at once after the repair"] == 1
     assert report.counts["the servers take a false report"] > 100
+
+
+def test_the_next_leader_finishes_after_the_terminal_and_the_leader_are_lost_at_any_step():
+    def at_each_step(world):
+        for step in changes.STEPS:
+            changes.revoke_and_lose_terminal_and_leader(world, step)
+
+    report = simulate(story(at_each_step))
+
+    assert (report.violation, report.counts["revoke sends a write"]) == ("", 3)
+    assert report.counts["the leader ends a revocation without a command"] == 3
+
+
+def test_a_failing_reload_blocks_a_revocation_and_the_repair_alone_completes_it():
+    report = without_a_bug(REPAIR)
+
+    assert (report.violation, report.counts["revoke sends a write"]) == ("", 1)
+    assert report.counts["revoke names CommandFailed"] == 1
+    assert report.counts["the leader ends a revocation without a command"] == 1
+
+
+def test_a_host_that_is_off_is_shown_as_away_is_skipped_and_catches_up():
+    report = without_a_bug(SKIP)
+
+    assert (report.violation, report.counts["skipped hosts have returned"]) == ("", 1)
+    for invariant in ("present", "away", "skipped", "unharmed"):
+        assert report.counts[f"checked: {invariant}"]
 
 
 def test_revoke_finishes_without_force_after_a_restore():

@@ -26,7 +26,7 @@ class Service:
         self.starts = 0  # of its machine
         self.fails = False  # its commands
         self.slowness = 0.0  # further seconds of a command
-        self._is_loading = False
+        self.is_loading = False
 
     def __repr__(self) -> str:
         return f"{self.name} on {self.host}"
@@ -60,12 +60,12 @@ class Service:
         """Start, or notice new files."""
         if self.loaded is None:
             self._load(self.host.in_files(self.name))
-        elif not (self.way or self._is_loading) and self.host.in_files(self.name) != self.loaded:
-            self._is_loading, world = True, self._world
+        elif not (self.way or self.is_loading) and self.host.in_files(self.name) != self.loaded:
+            self.is_loading, world = True, self._world
             world.loop.call_later(world.noise.uniform(*_WATCHING), self._load_watched, context=world.context)
 
     def _load_watched(self) -> None:
-        self._is_loading = False
+        self.is_loading = False
         self._load(self.host.in_files(self.name))
 
     def _load(self, found: Held | None) -> None:

@@ -38,6 +38,7 @@ class _Seen:
     """The past of one disk. Times are those of ``MeshLoop.lived``."""
 
     started_at: float = 0.0
+    answered_at: float = 0.0  # the last answer with roots
     news: int = -1  # number of abrupt changes that it has heard of
     news_at: float = 0.0
     dropped: set[Certificate] = field(default_factory=set)  # withdrawn roots that it has had, and removed
@@ -108,6 +109,7 @@ class Witness:
     def received(self, host: Host, path: str, body: bytes) -> None:
         if path.endswith("/roots"):
             seen, now = self._seen[host], self._loop.lived
+            seen.answered_at = now
             roots = {from_pem(each["RootCert"])[0] for each in json.loads(body)["Roots"] or ()}
             if roots == {*self.roots} and seen.news != len(self.abrupt):
                 seen.news, seen.news_at = len(self.abrupt), now
@@ -126,6 +128,9 @@ class Witness:
 
     def started(self, host: Host) -> None:
         self._seen[host].started_at, self._seen[host].news = self._loop.lived, -1
+
+    def answered_at(self, host: Host) -> float:
+        return self._seen[host].answered_at
 
     def forget(self, host: Host) -> None:
         self._seen.pop(host, None)

@@ -21,7 +21,6 @@ from typing import Any
 
 import structlog
 
-from caserver.cli.ca.revoke import Run
 from caserver.client.client import ClientError
 from caserver.client.feed import Feed
 from tests.sim.loop import OWNER, Process
@@ -30,8 +29,9 @@ from tests.sim.mesh.cluster import SECRET, Cluster
 from tests.sim.mesh.host import Host
 from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.plan import Episode, Plan
+from tests.sim.mesh.presence import PresenceWitness
 from tests.sim.mesh.programs import Programs
-from tests.sim.mesh.revocations import Revocations
+from tests.sim.mesh.revocations import Ask, Revocations
 from tests.sim.mesh.services import Service
 from tests.sim.mesh.threads import block, in_thread
 from tests.sim.mesh.witness import NOTICE, Witness
@@ -57,7 +57,7 @@ class Parts:
     server_tasks: tuple[Callable[..., Coroutine[Any, Any, None]], ...] = ()  # each gets log and clock
     link: Callable[[Any], Any] = lambda link: link  # of a signer to Kubernetes
     command: Callable[[Any], Any] = lambda command: command  # on its way into the log
-    revoke: Callable[..., Run] = Run
+    revoke: Callable[[Ask], Ask] = lambda ask: ask  # between the command and the servers
     probe: Callable[[Any], Any] = lambda program: program  # of ``check``
 
 
@@ -92,6 +92,7 @@ class World:
         self.copies: list[Host] = []  # they run until the end of their episode
         self.operator, self.programs = Operator(self), Programs(self)
         self.revocations = Revocations(self)
+        self.presence = PresenceWitness(self)
         self.chores: list[Callable[[], None]] = []
         self.has_faults = False
         self.busy_until = 0.0  # a message is on its way, and a skip would make it hours old
@@ -164,6 +165,7 @@ class World:
     def _look(self) -> None:
         self.witness.look()
         self.programs.look()
+        self.presence.look()
         for host in self.hosts:
             for each in host.programs.values():
                 each.look()
@@ -203,6 +205,7 @@ class World:
 
     def _disturb(self, episode: Episode) -> None:
         self.witness.is_calm = False
+        self.presence.expects_faults = bool(episode.faults)
         if episode.lead < 0:
             self._change(episode)
             self._wait(-episode.lead)
@@ -272,7 +275,7 @@ class World:
                 self.programs.fetch()
 
     def _skip(self, at_most: float) -> None:
-        while self.loop.time() < self.busy_until:
+        while self.loop.time() < self.busy_until or self.revocations.is_settling:
             self._wait(0.05)
         self.loop.skip(min(at_most, self.noise.uniform(0.2, 0.35) * self.plan.shortest_hours * HOUR))
         self._wait(_AWAKE)

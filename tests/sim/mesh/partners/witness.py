@@ -85,13 +85,13 @@ class PartnerWitness(Witness):
         self._relisted |= self.withdrawn.intersection(self.roots)
         if isinstance(command, DropLinks) or len(self.withdrawn) > count:
             self._hurried_at = self._loop.lived if self.has_faults else self._hurried_at
-            self._check_confirmed()
+            self._check_confirmed(command)
         self._follow_partner(command)
         world.probes.committed(command)
 
-    def _check_confirmed(self) -> None:
+    def _check_confirmed(self, step: Any) -> None:
         theirs = self._world.other.witness.partner
-        is_patient = self._world.revocations.is_patient
+        is_patient = self._world.revocations.is_patient(step)
         if is_patient and theirs and not theirs.is_from_backup and self.partner and self.partner.remote.confirmed:
             (active,) = from_pem(self._world.cluster.machine.state.active_root.pem)
             self._world.check("confirmed", active not in theirs.bundle.roots and f"the partner lacks {active}")
