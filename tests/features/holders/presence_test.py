@@ -97,6 +97,21 @@ async def test_a_kept_survey_shows_a_stopped_agent_and_its_return(fleet):
     assert seen == ["connected", "away", "connected"]
 
 
+async def test_a_query_alone_ends_an_absence_in_a_kept_survey(fleet):
+    surveyor = fleet.world.node.surveyor
+    web = await fleet.checked("web-1")
+    await fleet.stop(web)
+    await surveyor.current(exact=True)
+    assert (await surveyor.current()).evidence.away
+    edition = surveyor.edition
+    await surveyor.current(exact=True)
+
+    web.is_running = True
+    fleet.connect()
+
+    assert ((await surveyor.current()).evidence.away, surveyor.edition) == ([], edition + 1)
+
+
 async def test_skip_away_gets_past_all_but_the_failing_holders_which_come_first(fleet):
     off, once, failed, failing = [await fleet.checked(name) for name in ("a-off", "b-once", "y-failed", "z-failing")]
     await once.report(is_last=True)
@@ -322,6 +337,36 @@ async def test_a_restart_of_all_servers_keeps_an_excusal_unless_a_call_has_ended
     assert names((await fleet.finish())["Blockers"]) == [("host web-1", "Away")] * has_called
 
 
+async def test_the_dismissal_of_an_agent_that_stays_connected_leaves_the_state(fleet):
+    web = await fleet.checked("web-1")
+    await fleet.stop(web)
+    read(await fleet.dismiss(name="web-1"))
+
+    web.is_running = True
+    await fleet.pass_time(QUIET)
+
+    assert not fleet.state.dismissed
+
+
+async def test_a_host_with_a_failing_and_a_stopped_agent_cannot_be_skipped(fleet):
+    web = await fleet.checked("web-1")
+    stopped = await fleet.sibling(web, "1")
+    web.obstacle = "CommandFailed"
+    await fleet.stop(stopped)
+
+    assert await blockers(fleet) == [("host web-1", "CommandFailed")]
+
+
+async def test_a_restart_that_waits_for_its_turn_is_no_blocker(fleet):
+    web = await fleet.checked("web-1", extra={"DueIn": 600})
+    web.obstacle = "RestartDue"
+    await fleet.finish(host="shop-1")
+    await fleet.run_for(2 * QUIET, step=QUIET)
+
+    report = await fleet.status()
+    assert (report["HoldersBehind"], names(report["Blockers"])) == (1, [])
+
+
 async def test_a_server_that_is_lost_in_a_revocation_leaves_no_doubt_about_an_unread_leaf():
     async with led_fleet(dev=False, leader="n2") as fleet:
         await fleet.checked("shop-1", "shop")
@@ -347,7 +392,9 @@ async def test_the_agents_of_a_lost_server_get_time_to_reach_another():
             log.link("n1", up=is_linked)
             await fleet.world.clock.advance(seconds)
             survey = await leader.current(exact=True)
-            seen += [sighting.presence for sighting in survey.census.hosts.values()]
+            (sighting,) = survey.census.hosts.values()
+            seen.append(sighting.presence)
+            assert sighting.presence != "away" or survey.timing.now - sighting.last_at == 40
 
         assert (seen, survey.evidence.verified) == (["connected", "unknown", "unknown", "away", "connected"], 1)
 

@@ -43,6 +43,12 @@ def test_the_other_forms_list_every_machine(capsys, line):
     assert answered(capsys, line, FLEET[4:])[0].count("spot-") == 3
 
 
+def test_a_connected_host_without_a_check_is_named(capsys):
+    unchecked = host("8", "cache", Presence="connected", Unverified=["web"])
+
+    assert "Not verified: cache." in answered(capsys, "hosts", [*FLEET, unchecked])[0]
+
+
 def test_one_host_is_shown_with_the_beginning_of_its_absence(capsys):
     shown = " ".join(answered(capsys, "hosts read off", FLEET, FLEET)[0].split())
 

@@ -108,6 +108,12 @@ def test_unverified_programs_also_get_the_settle_time_after_the_withdrawal(end, 
     assert pauses == last
 
 
+def test_no_rotation_begins_if_the_servers_cannot_skip(server, capsys):
+    assert main(["rotate", "-wait", "-skip-away"], {"CONSUL_HTTP_ADDR": server.address}) == 1
+
+    assert ("needs release 0.5.0" in capsys.readouterr().err, queries(server)) == (True, [])
+
+
 def test_a_plan_is_one_request(server, capsys):
     server.answers(json.dumps(READY | BEHIND | {"Steps": ["Delete it.", "Replace it."], "Warnings": ["mind this"]}))
 

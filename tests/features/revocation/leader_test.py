@@ -196,4 +196,5 @@ async def test_orders_and_dismissals_need_level_5():
         answers = await fleet.ask({"finish": "", "host": "shop-1"}), await fleet.dismiss(name="shop-1")
 
         assert [(answer.status, "level 5" in answer.text) for answer in answers] == [(409, True)] * 2
+        assert (await fleet.ask({"finish": "", "plan": "", "host": "shop-1"})).status == 409
         assert "Blockers" not in read(await fleet.ask({"host": "shop-1"}))

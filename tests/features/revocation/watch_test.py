@@ -103,6 +103,10 @@ def test_a_named_wait_is_never_a_stall():
     assert watched.text.count("600 s: programs load their files.") == 1
 
 
+def test_a_planned_restart_is_never_a_stall():
+    assert Watched(*[OPEN | {"HoldersBehind": 1, "DueSeconds": 600}] * 600, DONE).report["RootIDs"] == []
+
+
 def test_a_failed_step_of_the_leader_is_named_once():
     assert Watched(OPEN, OPEN | {"Fault": "the HSM is down"}).text.count("the HSM is down") == 1
 

@@ -20,6 +20,12 @@ def test_any_subject_returns_from_the_text(subject, place):
     assert (found, found.login, found.may_be_several) == (holder, ("ci", subject), "address" in place)
 
 
+def test_an_address_may_change_but_a_name_tells_processes_apart():
+    holders = map(read_holder, ("token 2b at 10.0.0.1", "token 2b on node-1"))
+
+    assert [holder.at_any_address.text for holder in holders] == ["token 2b", "token 2b on node-1"]
+
+
 def test_subjects_with_the_same_first_word_have_different_owners():
     assert len({read_holder(f"login ci/Build Agent {number} at 10.0.0.1").owner for number in (1, 2)}) == 2
 
