@@ -163,7 +163,7 @@ def _hosts_out_of_contact(status: Any) -> Iterator[tuple[str, str]]:
 
 
 def _host_counts(status: Any) -> str:
-    counts = [f"{status[member]} {member.lower()}" for member in ("Vanished", "Gone") if status.get(member)]
+    counts = [f"{status[member]} {member.lower()}" for member in ("Vanished", "Gone", "Unknown") if status.get(member)]
     return f"{status['Joined']} joined, {', '.join(counts) or 'none is silent'}"
 
 

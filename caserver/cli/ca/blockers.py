@@ -6,7 +6,7 @@ import shlex
 from typing import NamedTuple
 
 from caserver.cli.api import API_FLAGS
-from caserver.cli.ca.holders import Report, named
+from caserver.cli.ca.holders import Report, listed, named
 from caserver.cli.flags import DRY_RUN, Parsed
 from caserver.cli.output import counted
 from caserver.common.text.quoting import printable, without_password
@@ -71,7 +71,13 @@ def revocation_blockers(report: Report, retry: Retry, *, force: bool) -> list[st
             *found,
             *ways_past(blockers, retry),
         ]
-    return found + unsure(blockers)
+    return [*found, *_unserved(report), *unsure(blockers)]
+
+
+def _unserved(report: Report) -> list[str]:
+    """Name the programs that a revocation breaks if they still run, because no agent gives them the new root."""
+    removed = [holder for holder in report["Unverified"]["Named"] if holder["Reason"] == "Removed"]
+    return listed(removed, len(removed), "Holder that nothing waits for")
 
 
 def ways_past(blockers: Report, retry: Retry) -> list[str]:

@@ -100,8 +100,7 @@ class Run:
             overdue = 0 if report["ReissueSeconds"] else overdue + max(0, seconds - before["ReissueSeconds"])
             is_seen = report.get("Unable") == 0 or report.get("Step", "rotate") != "rotate"
             waited = 0 if has_moved and (is_seen or overdue > _LATE) else waited + seconds
-        is_confirmed = report.get("Confirmed") and not (report["Written"] or report["Unable"] or report["Unknown"])
-        settle = self._settle if self._settle is not None else 0.0 if is_confirmed else SETTLE
+        settle = self._settle if self._settle is not None else _default_settle(report)
         return report, max(0.0, settle - waited)
 
     def _is_worth_waiting(self, report: Report) -> bool:
@@ -130,3 +129,10 @@ class Run:
             self._unknown = report["Unknown"]
         self._narrator.note(report, is_first=is_first)
         return report
+
+
+def _default_settle(report: Report) -> float:
+    """A reload command may end before its program has loaded anything. Older servers do not say who has only that."""
+    is_confirmed = report.get("Confirmed") and not (report["Written"] or report["Unable"] or report["Unknown"])
+    unverified = report["Unverified"]["Named"] if "Unverified" in report else ()
+    return 0.0 if is_confirmed and all(holder["Reason"] != "Delivered" for holder in unverified) else SETTLE

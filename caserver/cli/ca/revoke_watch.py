@@ -14,7 +14,7 @@ from caserver.cli.flags import CommandFailed
 from caserver.cli.output import escaped, warning
 
 _FORCED = {"force": "true", "step": "withdraw"}  # the leader takes whichever step force allows now
-_GOES_ON = "The next leader continues the revocation; to watch it, repeat the command"
+_GOES_ON = "The next leader continues the revocation; to watch it, run: caserver connect ca revoke -continue"
 
 
 def finishing(query: Mapping[str, str], settle: float | None) -> dict[str, str]:
@@ -68,6 +68,9 @@ class Watch:
                 wait.note(report, is_patient=True)
             else:
                 wait = self._wait_for(report)
+        if _goes_on(report) and report["Undelivered"] and is_withdrawn(report):
+            # The operator is about to see the request for a new file, so the next -delivered is no repetition.
+            persistently(partial(self._send, finishing({}, None)), self._pause, _GOES_ON)
         return {**report, "Unknown": report["Unknown"] or self._unknown, "Warnings": self._narrator.warnings}
 
     def _look(self) -> Report:

@@ -10,16 +10,19 @@ from caserver.pki.effect_report import ANNOUNCED, REPORTER
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.freshness import refresh
+from caserver.server.holders.attendance import reader_of
 
 
 @asynccontextmanager
-async def attending(node: NodeView, call: Call) -> AsyncIterator[None]:
-    """Count the caller of a blocking query as connected during the block."""
+async def attending(node: NodeView, call: Call, service: str = "") -> AsyncIterator[None]:
+    """Count the caller of a blocking query as connected during the block. With ``service``, it waits for that cached leaf."""
     if not (holder := await _holder(node, call) if call.options.index else ""):
         yield
         return
     given = call.options.flags.get(REPORTER, "")
     reporter = given if ANNOUNCED.fullmatch(given) else ""
+    if service:
+        reporter = reader_of(service)
     contacts = node.receipts.presence
     contacts.begin(holder, reporter)
     try:

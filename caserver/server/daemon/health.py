@@ -180,7 +180,7 @@ def trust_problems(state: CAState) -> list[Problem]:
 def _way_on(state: CAState) -> str:
     course = course_of(state)
     if course and not course.is_held:
-        return "the leader finishes the revocation when the holders have followed; see: caserver connect ca status"
+        return "the leader finishes the revocation when the holders have followed"
     return f"{'the revocation is on hold; ' if course else ''}run: caserver connect ca revoke -continue"
 
 

@@ -10,6 +10,7 @@ import asyncio
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Iterator
 from itertools import takewhile
+from math import inf
 
 from msgspec.structs import replace
 
@@ -21,6 +22,7 @@ from caserver.server.state.stored.value import Value
 LINGER = 15.0  # seconds after a query in which its agent sends the next one; a busy agent takes up to 11
 SIZE_MAX = 200_000  # records and the services in them; then a quarter is evicted
 _SWEEP_MIN = 1000
+_SERVICE_MAX = 256  # characters
 
 _Client = tuple[str, str]  # holder and reporter
 _Key = tuple[str, str, str]  # the same with the server
@@ -44,6 +46,11 @@ class Attendance(Value, frozen=True, array_like=True, gc=False):
     def key(self) -> _Key:
         """The members that a later record for the same contact repeats."""
         return self.holder, self.reporter, self.server
+
+
+def reader_of(service: str) -> str:
+    """Return the ``Attendance.reporter`` of the clients that wait for the cached leaf of a service."""
+    return f"leaf of {service[:_SERVICE_MAX]}"
 
 
 class AttendanceTable:
@@ -78,9 +85,14 @@ class AttendanceTable:
 
     def _sweep(self, expired_at: float) -> None:
         """Drop expired records. In a full table, a caller that makes up names displaces only its own."""
-        gone = {record.key for record in self if 0 < record.left_at <= expired_at}
+        running = {record.server: record.process for record in sorted(self, key=lambda record: record.at)}
+
+        def ended_at(record: Attendance) -> float:  # a server that stops does not end its records
+            return record.left_at or (inf if record.process == running[record.server] else record.at)
+
+        gone = {record.key for record in self if ended_at(record) <= expired_at}
         groups = defaultdict[Holder, list[_Key]](list)
-        for record in sorted(self, key=lambda record: (bool(record.left_at), -record.at)):
+        for record in sorted(self, key=ended_at, reverse=True):
             if record.key not in gone:
                 groups[read_holder(record.holder).owner] += [record.key] * _size(record)
         for key in gone.union(above_share(groups.values(), self._most * 3 // 4)):

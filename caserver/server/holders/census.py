@@ -464,7 +464,9 @@ class _Count:
                 self._now, max(int(leaf.at), host.proved_at if host else 0, *(report.seen_at for report in reports))
             ),
             host_id=host.id if host else "",
-            processes=tuple(finder.of_reports(holder, reports)) if reports else (finder.of_receipt(holder, leaf),),
+            processes=tuple(finder.of_reports(holder, leaf, reports))
+            if reports
+            else (finder.of_receipt(holder, leaf),),
             is_ephemeral=host is not None and host.is_ephemeral,
         )
 

@@ -228,7 +228,7 @@ class _Scale:
         step = self._goal.lacking(process.report)
         if step is not None and process.may_run and self._is_in_time(step):
             return True
-        if step is not None:
+        if step is not None or (self._is_ahead and process.retired is Reason.REMOVED):
             self._unverified.append((holding.holder, finding_of(holding, process, process.retired)))
         return False
 

@@ -13,7 +13,7 @@ from math import inf
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.attendance import Attendance, reader_of
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.reported import GRACE
 
@@ -99,9 +99,12 @@ class Sightings(Struct):
         if record.listed_at and record.listed_at >= self.lists.get(key, record).listed_at:
             self.lists[key] = record
 
-    def expects_report(self, holder: Holder, service: str) -> bool:
-        """Return whether a connected process may serve a service. Its first report comes seconds after its first leaf."""
-        return any(not record.listed_at or service in record.services for record in self.waiting.get(holder, ()))
+    def follows(self, holder: Holder, service: str, *, from_cache: bool) -> bool:
+        """Return whether a connected process waits for the next cached leaf, or may yet report on a leaf of its own."""
+        waiting = self.waiting.get(holder, ())
+        if from_cache:
+            return any(record.reporter == reader_of(service) for record in waiting)
+        return any(not record.listed_at or service in record.services for record in waiting)
 
     def of_unnamed(self, holder: Holder, *, is_latest: bool) -> Sighting | None:
         """Return the contacts of a client that names only its token in its queries.

@@ -43,44 +43,46 @@ class Processes:
         if isinstance(leaf, PodReceipt):  # its signer says when it ends
             return Process(None, Sighting(Presence.UNKNOWN))
         caller = self._caller(leaf.holder)
-        contacts = self.sightings.of_unnamed(caller, is_latest=True)
-        if not leaf.cache and self.sightings.expects_report(caller, leaf.service):
-            contacts = Sighting(Presence.CONNECTED)
+        if self.sightings.follows(caller, leaf.service, from_cache=bool(leaf.cache)):
+            return Process(None, Sighting(Presence.CONNECTED, int(leaf.at), leaf.at))
+        contacts = None if leaf.cache else self.sightings.of_unnamed(caller, is_latest=True)
         sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
         return self._process(holder, None, self._coverage.checked(sighting, self._now))
 
-    def of_reports(self, holder: Holder, reports: Sequence[Reported]) -> list[Process]:
+    def of_reports(self, holder: Holder, leaf: Receipt, reports: Sequence[Reported]) -> list[Process]:
         """Return the processes that have sent these reports on one service. ``reports`` has the latest first."""
         lasting = [report for report in reports if not (report.is_last and report.is_transient)]
+        has_leaf = bool(leaf.index) and leaf.not_after > self._now
         found = list[Process]()
         for report in lasting:
-            process = self._of_report(holder, report, is_latest=report is lasting[0])
+            ordered_at = leaf.at if report is reports[0] and not leaf.cache else 0.0
+            process = self._of_report(holder, report, ordered_at, is_latest=report is lasting[0])
             if process.id and not process.retired and self._is_replaced(report, lasting):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
-            if note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
+            if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
                 found.append(process)
         return found
 
-    def _of_report(self, holder: Holder, report: Reported, *, is_latest: bool) -> Process:
+    def _of_report(self, holder: Holder, report: Reported, ordered_at: float, *, is_latest: bool) -> Process:
         caller = self._caller(report.holder)
         key = caller.at_any_address, report.reporter
         listing = self.sightings.lists.get(key)
-        contacts = self.sightings.named.get(key)
-        if listing and listing.listed_at < report.at and listing.run != report.run:  # an older agent has taken over
+        if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
             listing = None
-            contacts = None
-        if contacts is None and not report.is_last:
-            contacts = self.sightings.of_unnamed(caller, is_latest=is_latest)
-        process = self._process(holder, report, self._sighting(report, contacts), is_listed=listing is not None)
-        if listing and report.service not in listing.services:
+        contacts = self.sightings.named.get(key)
+        if not (listing or report.is_last) and (unnamed := self.sightings.of_unnamed(caller, is_latest=is_latest)):
+            contacts = unnamed.joined(contacts)
+        process = self._process(holder, report, self._sighting(report, ordered_at, contacts), is_listed=bool(listing))
+        if listing and report.at < listing.listed_at and report.service not in listing.services:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):
             return self._without_grant(process, report)
         return process
 
-    def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
-        last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))
-        if report.is_last and not (contacts and contacts.called_at > report.at):
+    def _sighting(self, report: Reported, ordered_at: float, contacts: Sighting | None) -> Sighting:
+        """An order for a leaf is a call, too: its report may have been lost."""
+        last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at, ordered_at))
+        if report.is_last and max(ordered_at, contacts.called_at if contacts else 0) <= report.at:
             return replace(last, presence=Presence.GONE) if note_of(report) == Note.SHUTS_DOWN else last
         sighting = last.joined(contacts)
         is_recent = abs(self._now - report.seen_at) < LINGER and not isinstance(report, LostReport)

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from caserver.common.awaiting import shielded, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
-from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.census import Census
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.disturbances import disturbance
@@ -86,11 +86,13 @@ class Survey(Struct, frozen=True, dict=True):
                 found.setdefault(finding.host_id, []).append(finding.service)
         return found
 
-    def presence_of(self, host: Host) -> Sighting:
+    def presence_of(self, host: Host, now: int) -> Sighting:
         """Return whether a host that has joined is connected, and otherwise its last contact."""
-        login = Sighting(Presence.AWAY if host.is_present else Presence.GONE, host.proved_at)
-        if not host.is_present or (found := self.census.hosts.get(host.id)) is None:
-            return self.census.coverage.checked(login, self.timing.now)
+        if not host.is_present:
+            return Sighting(Presence.GONE, host.proved_at)
+        found = self.census.hosts.get(host.id) or self.census.coverage.checked(Sighting(), self.timing.now)
+        if found.last_at < host.proved_at and abs(now - host.proved_at) < LINGER:  # its first query follows its login
+            return Sighting(Presence.CONNECTED)
         return replace(found, last_at=max(found.last_at, host.proved_at))
 
     def problems(self, most: int, search: str = "") -> list[FullFinding]:

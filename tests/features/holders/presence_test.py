@@ -5,12 +5,14 @@ import asyncio
 import pytest
 import pytest_asyncio
 
+from caserver.cli.ca.blockers import Retry
+from caserver.cli.ca.revoke_texts import plan_text
 from caserver.client.holder_health import check_holders
 from caserver.pki.host_proof import make_proof
 from caserver.server.holders.attendance import LINGER
 from caserver.server.internode.releases import Release
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import new_key, read
+from tests.contract.acl_world import MASTER, get, put
+from tests.contract.revoking import REPORT, new_key, read
 from tests.contract.world import waiting
 from tests.features.holders.receipts_test import record_leaves
 from tests.features.machines import rig as machines
@@ -287,6 +289,51 @@ async def test_doctor_warns_until_the_holders_have_reconnected(fleet):
         await fleet.pass_time(1)
 
     assert seen == [True, False]
+
+
+async def test_a_refusal_does_not_hide_a_valid_leaf(fleet):
+    web = await fleet.checked("web-1")
+    await web.report(ExpiresAt=0, Obstacle="NoLeaf")
+    await fleet.stop(web)
+
+    assert await blockers(fleet) == [("host web-1", "NoLeaf")]
+
+
+@pytest.mark.parametrize("shuts_down", [True, False])
+async def test_an_order_without_a_report_is_a_call(fleet, shuts_down):
+    web = await fleet.checked("web-1")
+    await web.report(is_last=shuts_down, shuts_down=True)
+    await fleet.stop(web)
+    read(await fleet.dismiss(name="web-1"))
+
+    read(await web.renew())
+
+    assert await blockers(fleet) == [("host web-1", "Away")]
+
+
+async def test_only_a_running_agent_removes_a_service_and_only_until_its_next_report(fleet):
+    web = await fleet.checked("web-1")
+    listing = {"Reporter": web.reporter, "Run": web.run, "Services": [], "Configured": ["other"]}
+    web.configured = None
+    seen = []
+    for change in (
+        put(fleet.world, REPORT, listing | {"IsLast": True}, web.token),
+        put(fleet.world, REPORT, listing, web.token),
+        web.report(),
+    ):
+        await change
+        seen.append("host web-1" in plan_text(await fleet.finish("plan", host="shop-1"), Retry(), force=False))
+
+    assert seen == [False, True, False]
+
+
+async def test_a_watcher_of_the_roots_does_not_stand_for_a_leaf_from_the_cache(fleet):
+    read(await get(fleet.world, LEAF))
+
+    query = await waiting(fleet.world, f"/v1/connect/ca/roots?index=9999&token={MASTER}")
+
+    assert (await fleet.survey())["Blockers"]["Skippable"] == 1
+    query.cancel()
 
 
 async def test_a_denied_service_is_foreseen(fleet):

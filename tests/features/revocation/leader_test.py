@@ -140,7 +140,33 @@ async def test_a_delivery_counts_until_the_bundle_changes(fleet):
 
     report = await fleet.status()
     assert (report["Step"], report["Undelivered"]) == ("withdraw", ["eu.example"])
+    repeated = await fleet.finish(delivered="eu.example")  # by a script that has not seen the withdrawal
+    assert (repeated["Undelivered"], "does not count this time" in repeated["Warnings"][0]) == (["eu.example"], True)
     assert (await fleet.finish(delivered="eu.example"))["RootIDs"] == []
+
+
+@pytest.mark.parametrize("joins", ["before the end", "after the end"])
+async def test_a_repeated_command_spares_the_host_that_has_replaced_the_thief(fleet, joins):
+    await fleet.finish(host="shop-1")
+    await fleet.run_for(10 if joins == "after the end" else 0)
+    new = await fleet.checked("shop-1", "shop")
+    await fleet.run_for(10)
+
+    answer = await fleet.ask({"finish": "", "host": "shop-1"})
+
+    assert (answer.status, new.id in answer.text) == (200 if joins == "after the end" else 409, True)
+    assert (await fleet.finish(host=new.id))["RootIDs"]
+
+
+async def test_the_settle_time_begins_again_after_a_hold_which_needs_no_right_clock(fleet):
+    await fleet.finish(host="shop-1", settle="100s")
+    await fleet.run_for(3)
+    fleet.world.leader_log.clock_offset = 1000
+    read(await fleet.ask({"hold": ""}))
+    fleet.world.leader_log.clock_offset = 0
+    await fleet.pass_time(200)
+
+    assert waits(await fleet.finish()) == {"Settle": 100}
 
 
 @pytest.mark.parametrize(("ago", "left"), [(10, 20), (30, None)])

@@ -137,7 +137,7 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
     call.check_namespace()
     check_ca(node, call)
     options = call.options
-    async with attending(node, call):
+    async with attending(node, call, call.tail):
         with node.blocked.slot() if options.index else nullcontext():
             cached = await node.leaf_cache.leaf(
                 call.caller(node),

@@ -91,7 +91,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     """Add what a host has reported. ``acl:read`` shows this of hosts; other holders need ``operator:read``."""
     if host.expires_at is not None:  # a join token
         return HostAnswer.of(host)
-    seen = survey.presence_of(host)
+    seen = survey.presence_of(host, epoch_seconds(node.clock))
     contact = max(host.proved_at, node.surveyor.last_contact(host.id))
     return replace(
         HostAnswer.of(host),
@@ -123,7 +123,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     search, found = call.options.flags.get("search", "").lower(), []
     counts = Counter[str]()
     for host in (host for host in acl.hosts.values() if host.expires_at is None):
-        facts = _facts(host, survey.presence_of(host).presence, now, restored)
+        facts = _facts(host, survey.presence_of(host, now).presence, now, restored)
         counts.update(facts)
         if host.is_present and _matches(host, search):
             needs = host.id in failing, host.id in at_risk, "shared" in facts, "away" in facts

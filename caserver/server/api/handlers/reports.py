@@ -79,7 +79,8 @@ async def put_report(node: NodeView, call: Call) -> Reply:
 
     def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
         if is_sent:  # otherwise this server may have hung, and the holder has sent later reports to another one
-            if report.configured is not None:
+            # A single run may share its state, and so its name, with an agent that has other services.
+            if report.configured is not None and not report.is_last:
                 node.receipts.presence.note_services(holder, report.reporter, report.run or "", report.configured)
             node.receipts.note_reports(reports)
 

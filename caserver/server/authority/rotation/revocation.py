@@ -62,7 +62,7 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.revocation import course_of, is_unfinished, revoked_roots
+from caserver.server.state.machine.revocation import course_of, deliveries, is_held, is_unfinished, revoked_roots
 from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
 from caserver.server.state.stored.holders import Excusal, Steering
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
@@ -75,6 +75,10 @@ _SHOWN_MAX = 64  # characters of an unknown name
 _PAUSE_MIN, _PAUSE_BLOCKED, _PAUSE_MAX = 0.25, 4.0, 10.0
 _PAUSE_SHARE, _HOLDERS_PER_SECOND = 0.04, 2000
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
+_NEW_FILE = (
+    "the trust bundle has changed since you last gave -delivered={}, so the flag does not count this time; when that "
+    "partner has the present output of `caserver connect ca partner export`, give it again"
+)
 _ALLOWED = {  # by the last step of a request
     RevocationStep.ROTATE: {Move.END},
     RevocationStep.SHORTEN: {Move.SHORTEN, Move.END},
@@ -172,11 +176,12 @@ class Revocations:
         return await write.each_time(decide, turn=self._turn, prepare=prepare)
 
     async def _prepare(self, request: Revoke) -> None:
+        if request.orders and request.orders.hold and not request.stolen:
+            return
         # The time decides which leaves are live. Not Unavailable: a caller would retry until the guard accepts the jump.
         if fault := self._guard.fault():
-            raise Conflict(
-                f"{fault}\nServices may still accept stolen leaves; when the clock is right, repeat the command"
-            )
+            afterwards = "repeat the command" if request.stolen else _afterwards(self._log.state)
+            raise Conflict(f"{fault}\nServices may still accept stolen leaves; when the clock is right, {afterwards}")
         if self._log.state.change is not None and not request.dry_run:
             await self._rotation.resume()
 
@@ -193,6 +198,7 @@ class Revocations:
             report = await self._continue(
                 write, attempt, replace(request, delivered=UNSET) if request.orders else request
             )
+        report = replace(report, warnings=(*map(_NEW_FILE.format, _outdated_files(before, request)), *report.warnings))
         stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
         if stolen is None:
             return report
@@ -232,7 +238,9 @@ class Revocations:
         if request.orders.skip_away:
             after = apply(state, beginning)[0] if beginning else state
             skip = to_skip(after, await self._census(after, always=True), self._clock.now().timestamp())
-        steering = Steering(request.orders.hold, request.orders.settle, skip, request.delivered or ())
+        # A beginning replaces the root, so no file has the bundle yet.
+        delivered = set(() if beginning else request.delivered or ()).difference(_outdated_files(state, request))
+        steering = Steering(request.orders.hold, request.orders.settle, skip, tuple(sorted(delivered)))
         if beginning:
             return BeginSteeredRevocation(**asdict(beginning), steering=steering)
         return SteerRevocation(attempt.caller.request_id, epoch_seconds(self._clock), steering)
@@ -256,12 +264,12 @@ class Revocations:
     async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
         """Take the steps up to that of the request, as far as the holders allow."""
         before = attempt.state
-        is_held = _is_held(self._log.state)
-        if is_held and request.step is not RevocationStep.ROTATE:
+        may_step = not is_held(self._log.state)
+        if not may_step and request.step is not RevocationStep.ROTATE:
             raise Conflict(_ON_HOLD)
         steps = list[str]()
         warnings = list[str]()
-        while (not is_held or request.stolen) and (changes := plans.root_changes(self._log.state, self._gone())):
+        while (may_step or request.stolen) and (changes := plans.root_changes(self._log.state, self._gone())):
             warnings += _warnings(before, changes[0], await self._step(write, changes[0], steps))
         # The delivered file is outdated after a change of the roots, also after that by an earlier attempt.
         is_late = request.step is not RevocationStep.ROTATE and not revoked_roots(before)
@@ -320,8 +328,7 @@ class Revocations:
         except (Unavailable, PermissionDenied):
             raise
         except CaserverError as exc:
-            afterwards = "the leader goes on by itself" if course_of(state) else "repeat the command"
-            raise Conflict(f"{exc.detail}\nThe revocation is unfinished; afterwards, {afterwards}") from exc
+            raise Conflict(f"{exc.detail}\nThe revocation is unfinished; afterwards, {_afterwards(state)}") from exc
         steps.append(_described(state, step, plan))
         return plan
 
@@ -341,9 +348,19 @@ def _needs_no_caller(state: CAState, _leadership: Leadership) -> bool:
     return is_unfinished(state) and (not course.is_held if course else not revoked_roots(state))
 
 
-def _is_held(state: CAState) -> bool:
+def _afterwards(state: CAState) -> str:
+    return "the leader goes on by itself" if course_of(state) and not is_held(state) else "repeat the command"
+
+
+def _outdated_files(state: CAState, request: Revoke) -> list[str]:
+    """Return the partners in a request whose stored delivery the leader has overtaken since the last orders.
+
+    The request may only repeat the line for the former file. If it counted, that partner would keep the stolen root.
+    """
     course = course_of(state)
-    return course is not None and course.is_held and is_unfinished(state)
+    if not (request.orders and course and is_unfinished(state)) or deliveries(state, course):
+        return []
+    return [name for name in request.delivered or () if name in course.delivered]
 
 
 def _occasion(state: CAState, _leadership: Leadership) -> object:

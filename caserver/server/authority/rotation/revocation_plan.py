@@ -20,7 +20,7 @@ from caserver.server.operations.ca import DistrustRoot, RotateRoot
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
 from caserver.server.state.machine.removals import removals_of
-from caserver.server.state.machine.revocation import is_unfinished, latest_deletions, revoked_roots
+from caserver.server.state.machine.revocation import course_of, is_unfinished, latest_deletions, revoked_roots
 from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
 from caserver.server.state.stored.login import Host
@@ -76,8 +76,24 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
         if former is None:
             raise
         return None if covers_all else former
+    _refuse_namesake(state, former, found)
     is_gone = found.kind in {"host", "token"} and not (state.acl.host(found.id) or found.id in state.acl.tokens)
     return None if former and is_gone and covers_all else found
+
+
+def _refuse_namesake(state: CAState, former: Stolen | None, found: Stolen) -> None:
+    """Raise Conflict if a repeated command would delete the honest host that has replaced the stolen one.
+
+    The leader may finish while nobody watches, so the caller cannot know that the name has a new meaning.
+    """
+    course = course_of(state)
+    host = state.acl.host(found.id) if former and found.kind == "host" else None
+    if course and host and host.create_index < course.ended_index:
+        raise Conflict(
+            f"the revocation of the {former} has finished, and another host has taken its name meanwhile; nothing has changed. "
+            "For the result, run `caserver connect ca revoke -continue`. If the new host was stolen, too, run: "
+            f"caserver connect ca revoke -host={host.id}"
+        )
 
 
 def repeated(state: CAState, wanted: Stolen) -> Stolen | None:

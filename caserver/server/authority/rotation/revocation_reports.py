@@ -26,7 +26,7 @@ from caserver.server.operations.ca import Confirmations, RevocationReport
 from caserver.server.operations.revocation import Details, Wait
 from caserver.server.state.log import Log
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.revocation import course_of, deliveries
+from caserver.server.state.machine.revocation import course_of, deliveries, is_held
 from caserver.server.state.stored.model import CAState, Revocation, RootID
 
 
@@ -110,7 +110,8 @@ class Observer:
         state = self._log.state
         now = self._clock.monotonic()
         roots = [(root.id, root.active, root.intermediates) for root in state.roots]
-        if (step := (self._log.leadership.term, state.restored_index, roots)) != self._step_seen[0]:
+        # Nobody looks at the holders during a hold, so its end begins the timers again.
+        if (step := (self._log.leadership.term, state.restored_index, roots, is_held(state))) != self._step_seen[0]:
             self._step_seen = step, now
             self._calm_since.clear()
         return now - self._step_seen[1]

@@ -92,6 +92,12 @@ def course_of(state: CAState) -> Course | None:
     return (state.revocation and state.revocation.course) or None
 
 
+def is_held(state: CAState) -> bool:
+    """Return whether an unfinished revocation is on hold."""
+    course = course_of(state)
+    return course is not None and course.is_held and is_unfinished(state)
+
+
 def deliveries(state: CAState, course: Course | None) -> tuple[str, ...]:
     """Return the partners that have the present trust bundle as a file. Each change of the bundle needs a new file."""
     return course.delivered if course and course.delivered_roots == _bundle(state) else ()
@@ -128,7 +134,10 @@ def end_revocation(state: CAState, _command: EndRevocation) -> tuple[CAState, Re
     if not state.revocation or revoked_roots(state):
         return state, Refused(Reason.INVALID, "no revocation has withdrawn all its roots")
     index = state.next_index
-    return replace(state, index=index, revocation=replace(state.revocation, is_open=False)), Applied(index)
+    course = state.revocation.course and replace(state.revocation.course, ended_index=index)
+    return replace(state, index=index, revocation=replace(state.revocation, is_open=False, course=course)), Applied(
+        index
+    )
 
 
 def after_return(state: CAState, root_ids: tuple[RootID, ...]) -> CAState:

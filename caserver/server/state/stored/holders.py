@@ -43,6 +43,7 @@ class Course(Value, frozen=True):
     skipped: Map[str, float] = Map()  # process -> ``Excusal.at``
     delivered: tuple[str, ...] = ()  # partners that have got a file
     delivered_roots: tuple[str, ...] = ()  # the trust bundle in that file
+    ended_index: int = 0  # 0 until the end
 
 
 class Steering(Value, frozen=True):
