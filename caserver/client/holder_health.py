@@ -59,7 +59,13 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
         is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
         checks += [Check("holders", f"{more} more are behind", _SEE, is_warning=True)] if is_stuck else []
-    checks += [*check_unattended(found), *_check_vanished(found), *_check_closed_ports(found), *_check_unsure(found)]
+    checks += [
+        *check_unattended(found),
+        *_check_vanished(found),
+        *_check_closed_ports(found),
+        *_check_unserved(found),
+        *_check_unsure(found),
+    ]
     if found["Unknown"]:
         remedy = f"check those services with doctor -tls; {_SEE}"
         checks.append(
@@ -70,6 +76,23 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     return checks + _check_unverified(found)
 
 
+def unserved(found: Any) -> list[Any]:
+    """Return the holders whose agent no longer has their service."""
+    return [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == "Removed"]
+
+
+def _check_unserved(found: Any) -> list[Check]:
+    if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
+        return []
+    text = f"no agent has given the present roots to {_names(behind)}"
+    remedy = "if such a program still runs, stop it; this warning ends when its leaf expires"
+    return [Check("holders", text, remedy, is_warning=True)]
+
+
+def _names(holders: list[Any]) -> str:
+    return names_of({"Named": holders, "Total": len(holders), "Vanished": 0})
+
+
 def _check_unsure(found: Any) -> list[Check]:
     """After a restart of the servers, a holder that seems to move may have stopped long ago, with a withdrawn root."""
     unsure = [
@@ -77,7 +100,7 @@ def _check_unsure(found: Any) -> list[Check]:
     ]
     if not unsure:
         return []
-    text = f"it is not known yet whether these holders run: {names_of({'Named': unsure, 'Total': len(unsure), 'Vanished': 0})}"
+    text = f"it is not known yet whether these holders run: {_names(unsure)}"
     return [Check("holders", text, "look again in a minute", is_warning=True)]
 
 

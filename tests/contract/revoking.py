@@ -108,6 +108,7 @@ class Agent(Holder):
             "Roots": [tag_of_id(describe(each).id) for each in self.roots],
             "Path": [*map(tag_of_id, self.path)],
             "Confirmed": self.confirms,
+            "Verified": self.confirms,
             "Obstacle": self.obstacle,
         }
         body = {"Reporter": self.reporter, "Services": [entry | self.extra | changes], "IsLast": is_last}

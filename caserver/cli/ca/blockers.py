@@ -9,6 +9,7 @@ from caserver.cli.api import API_FLAGS
 from caserver.cli.ca.holders import Report, listed, named
 from caserver.cli.flags import DRY_RUN, Parsed
 from caserver.cli.output import counted
+from caserver.client.holder_health import unserved
 from caserver.common.text.quoting import printable, without_password
 
 BLOCKS = "Holder that blocks"
@@ -71,12 +72,12 @@ def revocation_blockers(report: Report, retry: Retry, *, force: bool) -> list[st
             *found,
             *ways_past(blockers, retry),
         ]
-    return [*found, *_unserved(report), *unsure(blockers)]
+    return [*found, *_unawaited(report), *unsure(blockers)]
 
 
-def _unserved(report: Report) -> list[str]:
+def _unawaited(report: Report) -> list[str]:
     """Name the programs that a revocation breaks if they still run, because no agent gives them the new root."""
-    removed = [holder for holder in report["Unverified"]["Named"] if holder["Reason"] == "Removed"]
+    removed = unserved(report)
     return listed(removed, len(removed), "Holder that nothing waits for")
 
 

@@ -100,9 +100,11 @@ class Checkup:
     def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
         """Return the checks of the whole CA. The key exchange is never a fault, and costs a request to each server."""
         cluster = self._check_cluster()
+        # A revocation shortens the chains on purpose, and advice to withdraw a root would skip its waits.
+        is_shortened = self.revocation.get("Step") == "shorten"
         return [
             self.clock,
-            *self._with_confirmations(self._check_chains()),
+            *(() if is_shortened else self._with_confirmations(self._check_chains())),
             *cluster,
             *self._check_algorithms(with_key_exchange=with_key_exchange),
         ]

@@ -29,7 +29,7 @@ from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import complain, escaped, say_now, warning
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
-from caserver.client.holder_health import check_unattended
+from caserver.client.holder_health import check_unattended, unserved
 
 SKIP_AWAY = Flag(
     "skip-away",
@@ -158,7 +158,7 @@ def _summary(report: Report, *, is_finished: bool) -> list[str]:
         head = "Finished: only the holders below are known to be behind."
     elif is_released():
         head = "No holder is behind."
-    elif report["Unable"] or report["Unattended"]:
+    elif report["Unable"] or report["Unattended"] or report.get("Gone") or unserved(report):
         head = "Finished: no holder is known to be behind."
     else:
         head = "Finished: all holders have the new root."

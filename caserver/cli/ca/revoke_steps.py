@@ -28,7 +28,7 @@ class Run:
     ) -> None:
         """``send`` makes one request, ``pause`` waits for seconds, and ``tell`` prints a line of progress.
 
-        Without ``settle``, only holders that confirm nothing get time to load their files.
+        Without ``settle``, only unverified holders get time to load their files.
         """
         self._send = send
         self._pause = pause
@@ -134,5 +134,4 @@ class Run:
 def _default_settle(report: Report) -> float:
     """A reload command may end before its program has loaded anything. Older servers do not say who has only that."""
     is_confirmed = report.get("Confirmed") and not (report["Written"] or report["Unable"] or report["Unknown"])
-    unverified = report["Unverified"]["Named"] if "Unverified" in report else ()
-    return 0.0 if is_confirmed and all(holder["Reason"] != "Delivered" for holder in unverified) else SETTLE
+    return 0.0 if is_confirmed and not report.get("Unverified", {}).get("Total") else SETTLE

@@ -154,6 +154,7 @@ class _Count:
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
         self._nameless = defaultdict[tuple[str, str], list[LeafBatch]](list)  # by service and root
         self._of_clones = defaultdict[str, list[Receipt]](list)  # by the ID of a host whose key is shared
+        self._withdrawn = dict[tuple[_Key, str], str]()  # a root that an agent has beside that of its leaf
         self._stranded = dict[_Key, Receipt]()  # of holders that do not report
         self._announced = dict[tuple[_Key, str], Receipt]()  # the same for each agent, by the name of its reporter
         self._first_orders = dict[tuple[_Key, str], float]()  # the time of the earliest of those
@@ -210,12 +211,17 @@ class _Count:
             key = kept.service, self._merged(holder)
             is_known = kept.root_id in self._listed or (key, kept.index) in self._remembered
             if kept.not_after > self._now and not is_known:
-                if reporter:
-                    self._note_recorded(key, leaf, reporter)
-                else:
-                    self._stranded[key] = leaf
+                self._note_stranded(key, leaf, reporter)
             if done % _AT_ONCE == 0:
                 yield
+
+    def _note_stranded(self, key: _Key, leaf: Receipt, reporter: str) -> None:
+        if not reporter:
+            self._stranded[key] = leaf
+        elif (order := self._announced.get((key, reporter))) is None:
+            self._note_recorded(key, leaf, reporter)
+        elif order.index <= leaf.index:  # it had its new leaf, but had not dropped the root
+            self._withdrawn[key, reporter] = tag_of_id(leaf.root_id)
 
     def read_contacts(self, contacts: Iterable[Attendance]) -> Iterator[None]:
         """Find out which processes are connected."""
@@ -343,6 +349,8 @@ class _Count:
         """Yield a report for each agent that only the ledger knows, so that a restart of all servers hides no stopped agent."""
         for (key, reporter), leaf in self._announced.items():
             report = LostReport.of(leaf, reporter)
+            if withdrawn := self._withdrawn.get((key, reporter)):
+                report = replace(report, roots=(*report.roots, withdrawn))
             has_later_order = leaf.index < self._unannounced[key]  # by a client that does not report
             if not (has_later_order and report.yields_to_order(self._now)):
                 yield report

@@ -229,7 +229,9 @@ class _Scale:
         if step is not None and process.may_run and self._is_in_time(step):
             return True
         if step is not None or (self._is_ahead and process.retired is Reason.REMOVED):
-            self._unverified.append((holding.holder, finding_of(holding, process, process.retired)))
+            self._unverified.append(
+                (holding.holder, finding_of(holding, process, process.retired, is_behind=bool(step)))
+            )
         return False
 
     def _note_presence(self, holding: Holding, processes: Sequence[Process]) -> None:

@@ -62,6 +62,14 @@ def outdated(state: CAState, census: Census) -> Excusal:
     return Excusal(tuple(found)[:EXCUSED_MAX], max(found.values(), default=0.0))
 
 
+def _kept_roots(process: Process) -> tuple[str, ...]:
+    """Return the root of the leaf in effect. A process that does not follow a withdrawal at once keeps all its roots."""
+    if (report := process.report) is None:
+        return ()
+    is_stuck = process.id or report.obstacle or not report.path
+    return (*report.path[:1], *report.roots) if is_stuck else report.path[:1]
+
+
 def stranded_by(census: Census, root_ids: Collection[str]) -> Iterator[StrandedLeaf]:
     """Yield a leaf for each process that the ledger may no longer know after the withdrawal of these roots.
 
@@ -72,7 +80,7 @@ def stranded_by(census: Census, root_ids: Collection[str]) -> Iterator[StrandedL
         leaf = holding.leaf
         for process in () if isinstance(leaf, PodReceipt) else holding.processes:
             report = process.report
-            tags = [*(report.path[:1] or report.roots if report else ()), tag_of_id(leaf.root_id)]
+            tags = [*_kept_roots(process), tag_of_id(leaf.root_id)]
             if root_id := next((going[tag] for tag in tags if tag in going), None):
                 name = ledger_name(report.holder, report.reporter) if report else leaf.holder
                 seen_at = int(process.sighting.called_at)

@@ -327,6 +327,19 @@ async def test_only_a_running_agent_removes_a_service_and_only_until_its_next_re
     assert seen == [False, True, False]
 
 
+async def test_doctor_warns_of_a_removed_service_that_has_missed_a_change(fleet):
+    web = await fleet.checked("web-1")
+    await put(fleet.world, REPORT, {"Reporter": web.reporter, "Services": [], "Configured": ["other"]}, web.token)
+    await fleet.stop(web)
+    warned = []
+    for _ in range(2):
+        warned.append(any(check.is_warning for check in check_holders(await fleet.survey(), fleet.world.clock.now())))
+        await fleet.finish(host="shop-1")
+        await fleet.pass_time(1)
+
+    assert warned == [False, True]
+
+
 async def test_a_watcher_of_the_roots_does_not_stand_for_a_leaf_from_the_cache(fleet):
     read(await get(fleet.world, LEAF))
 

@@ -80,9 +80,9 @@ async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_l
 @pytest.mark.parametrize(
     ("settings", "reason", "seconds"),
     [
-        ({"extra": {}}, "Delivered", 21),
-        ({"extra": {"Verified": True, "Unchecked": True}}, "Delivered", 7),
-        ({"extra": {}, "configured": None}, "OlderAgent", 21),
+        ({"extra": {"Verified": False}}, "Delivered", 21),
+        ({"extra": {"Unchecked": True}}, "Delivered", 7),
+        ({"extra": {"Verified": False}, "configured": None}, "OlderAgent", 21),
         ({"extra": {}, "confirms": False}, "Written", 21),
         ({"extra": {"PortClosed": True}, "confirms": False}, "PortClosed", 21),
     ],
@@ -95,7 +95,7 @@ async def test_an_unverified_holder_is_named_and_gets_time_for_each_step(fleet, 
     assert names((await fleet.status())["Unverified"]) == [("host db-1", reason)]
     hosts = read(await get(fleet.world, "/v1/acl/hosts"))
     assert [host["Name"] for host in hosts if host.get("Unverified")] == ["db-1"] * (
-        "Verified" not in settings["extra"]
+        "Unchecked" not in settings["extra"]
     )
 
 
@@ -115,6 +115,37 @@ async def test_no_step_is_taken_on_hold(fleet, cause):
     assert "on hold" in (await get(fleet.world, "/v1/status/ready")).text
     await fleet.finish()
     assert await fleet.run_for(10)
+
+
+async def test_the_result_warns_of_a_host_that_was_deleted_with_a_new_leaf(fleet):
+    await fleet.finish(host="shop-1")
+    await fleet.run_for(1)
+    await fleet.world.fetch("DELETE", f"/v1/acl/host/{fleet.web.id}", HEADERS)
+
+    assert f"revoke -host={fleet.web.id}" in str((await fleet.finish())["Warnings"])
+    assert "keep valid leaves" not in str((await fleet.finish(host=fleet.web.id))["Warnings"])
+
+
+async def test_an_undo_warns_that_the_revocation_goes_on(fleet):
+    await fleet.finish(host="shop-1")
+
+    assert "revocation" in str(read(await put(fleet.world, "/v1/connect/ca/undo?plan"))["Warnings"])
+
+
+@pytest.mark.parametrize("steps", [1, 2], ids=["before the withdrawal", "after it"])
+async def test_a_holder_with_a_new_leaf_and_the_withdrawn_root_stays_at_risk_after_a_restart(fleet, steps):
+    await fleet.finish(host="shop-1", settle="0s")
+    await fleet.run_for(steps)
+    await fleet.stop(fleet.web)
+    await fleet.finish("skip-away")
+    await fleet.run_for(10)
+
+    fleet.restart_servers()
+    await fleet.pass_time(100)
+
+    survey = await fleet.survey()
+    assert [holder["Risk"] for holder in survey["Holders"]] == ["it still trusts a withdrawn root"]
+    assert names(survey["Blockers"]) == [("host web-1", "Away")]
 
 
 async def test_force_is_not_stored(fleet):

@@ -189,3 +189,10 @@ def test_the_result_claims_only_what_was_verified(server, capsys, left, named):
     shown = capsys.readouterr().out
     assert (named in shown, "are cut off" in shown) == (True, False)
     assert ("Services refuse the stolen leaves." in shown) == ("Gone" in left)
+
+
+def test_the_leader_learns_that_the_operator_was_asked_for_the_last_file():
+    partner = holder("eu", "PartnerFile")
+    waiting = OPEN | {"Step": "withdraw", "Undelivered": ["eu"], "Behind": [partner], "HoldersBehind": 1}
+
+    assert Watched(waiting).sent[1:] == [{"finish": "true"}]

@@ -16,7 +16,7 @@ def names(group):
 class LedFleet(Fleet):
     async def checked(self, name, service="web", **settings):
         """Start an agent whose check verifies its program."""
-        return await self.agent(name, service, **{"configured": (service,), "extra": {"Verified": True}} | settings)
+        return await self.agent(name, service, **{"configured": (service,)} | settings)
 
     async def stop(self, *agents):
         for agent in agents:

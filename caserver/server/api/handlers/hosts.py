@@ -21,12 +21,13 @@ from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.authority.grants.claims import address_warnings, sharing_warnings
-from caserver.server.holders.presence import Presence
+from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
 from caserver.server.state.stored.acl import new_id
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, MACHINES_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.contacts import is_shared, is_silent, silence_doubt
 from caserver.server.state.views.levels import require_level
 
@@ -92,7 +93,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     if host.expires_at is not None:  # a join token
         return HostAnswer.of(host)
     seen = survey.presence_of(host, epoch_seconds(node.clock))
-    contact = max(host.proved_at, node.surveyor.last_contact(host.id))
+    contact = max(host.proved_at, seen.last_at, node.surveyor.last_contact(host.id))
     return replace(
         HostAnswer.of(host),
         last_contact=instant(contact) if contact else None,
@@ -119,11 +120,11 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     acl = await read_acls(node, call)
     survey = await node.surveyor.current()
     failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
-    now, restored = epoch_seconds(node.clock), node.log.state.restored_index
+    now = epoch_seconds(node.clock)
     search, found = call.options.flags.get("search", "").lower(), []
     counts = Counter[str]()
     for host in (host for host in acl.hosts.values() if host.expires_at is None):
-        facts = _facts(host, survey.presence_of(host, now).presence, now, restored)
+        facts = _facts(host, survey.presence_of(host, now), now, node.log.state)
         counts.update(facts)
         if host.is_present and _matches(host, search):
             needs = host.id in failing, host.id in at_risk, "shared" in facts, "away" in facts
@@ -150,16 +151,18 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     return acl_reply(node, call, document, acl)
 
 
-def _facts(host: Host, presence: Presence, now: int, restored_index: int) -> set[str]:
+def _facts(host: Host, seen: Sighting, now: int, state: CAState) -> set[str]:
     """Name the counts of the status that include a host."""
     if not host.is_present:
         return {"gone"}
+    presence = seen.presence
+    restored_at = state.edits.latest.get("restore/", now) if state.edits else now
     is_missed = presence is Presence.UNKNOWN or (presence is Presence.AWAY and not host.is_ephemeral)
     facts = {
         "joined": True,
         "shared": is_shared(host),
         "silent": is_silent(host, now),
-        "missing": host.modify_index <= restored_index and is_missed,
+        "missing": host.modify_index <= state.restored_index and seen.last_at <= restored_at and is_missed,
         "unknown": presence is Presence.UNKNOWN,
         "vanished" if host.is_ephemeral else "away": presence is Presence.AWAY,
         "gone": presence is Presence.GONE,

@@ -6,7 +6,7 @@ A rotation does the rest of ``undo`` and ``distrust``: see ``intent``.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 import structlog
@@ -203,7 +203,7 @@ class FormerRoots:
         census = None
         if isinstance(command, PruneRoots) and state.level >= KeepStranded.level and not request.dry_run:
             census = await self._census(state)
-            await _keep(attempt, stranded_by(census, command.root_ids), command.at)
+            await keep_stranded(attempt, census, command.root_ids, command.at)
         if not request.dry_run and plan.effect is not Effect.NOTHING:
             plan = replace(plan, index=await _commit(attempt, request, command))
         if isinstance(command, PruneRoots):
@@ -215,11 +215,11 @@ class FormerRoots:
         return plan
 
 
-async def _keep(attempt: Attempt, stranded: Iterable[StrandedLeaf], now: int) -> None:
-    """Store the leaves in as many commands as their size needs."""
+async def keep_stranded(attempt: Attempt, census: Census, root_ids: Sequence[str], now: int) -> None:
+    """Store the holders that stay behind with these roots, in as many commands as their size needs."""
     parts = defaultdict[int, list[StrandedLeaf]](list)
     size = 0
-    for leaf in stranded:
+    for leaf in stranded_by(census, root_ids):
         size += len(encode(leaf))
         parts[size // _COMMAND_BYTES].append(leaf)
     for part in parts.values():

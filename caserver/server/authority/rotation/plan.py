@@ -40,6 +40,7 @@ from caserver.server.holders.reissue import reissue_time
 from caserver.server.operations.ca import Effect, Plan, RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.device_keys import is_destroyed
+from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.settings.comparison import changes
 from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.server.state.stored.custody import Keeper
@@ -196,6 +197,8 @@ def _warnings(decision: _Decision) -> Iterator[str]:
         yield from rotation_warnings(state, is_cross_signed=way.is_promised)
         yield from left_behind_warning(state, wanted, inspection, way, now)
         yield from _way_back_warnings(state, wanted, inspection, way, now)
+    if state.root(intent.returns_to) in revoked_roots(state):
+        yield "the unfinished revocation must withdraw this root, so it will replace the root again"
     yield from _return_warnings(state.root(intent.returns_to), wanted, now)
 
 

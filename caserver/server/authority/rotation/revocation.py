@@ -39,6 +39,7 @@ from caserver.server.authority.access.tokens import Tokens
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
+from caserver.server.authority.rotation.former_roots import keep_stranded
 from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
 from caserver.server.authority.rotation.rotation import Rotation
@@ -67,7 +68,7 @@ from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
 from caserver.server.state.stored.holders import Excusal, Steering
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.stored.results import Refused
-from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, SteerRevocation
+from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, KeepStranded, SteerRevocation
 from caserver.server.state.views.partner_views import unconfirmed_rotation
 
 _SHOWN_MAX = 64  # characters of an unknown name
@@ -310,6 +311,10 @@ class Revocations:
 
     async def _end(self, attempt: Attempt, report: RevocationReport) -> RevocationReport:
         state = self._log.state
+        if report.holders_behind and state.level >= KeepStranded.level:  # some may have failed only at the last step
+            await keep_stranded(
+                attempt, await self._census(state, always=True), report.root_ids, epoch_seconds(self._clock)
+            )
         if state.level >= EndRevocation.level:
             await attempt.submit(EndRevocation(epoch_seconds(self._clock)))
         else:

@@ -218,6 +218,22 @@ def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID], *, ha
     return found if has_details else found + _unawaited(verdict)
 
 
+def later_deletions(state: CAState, census: Census) -> list[str]:
+    """Warn of hosts and tokens that got a leaf under the new root before their deletion. The revocation does not end it."""
+    if not state.revocation or state.revocation.valid_until:
+        return []
+    owners = census.deleted_under(root.id for root in state.roots if root.id not in state.revocation.root_ids)
+    flags = {Kind.HOST: "host", Kind.TOKEN: "accessor-id"}
+    if not (names := sorted(f"-{flags[owner.kind]}={owner.account}" for owner in owners if owner.kind in flags)):
+        return []
+    return [
+        (
+            f"hosts or tokens that were deleted after this revocation began keep valid leaves: {len(names)}. If any of them was "
+            f"stolen, end them all with: caserver connect ca revoke {names[0]}"
+        )
+    ]
+
+
 def _unawaited(verdict: Verdict) -> list[str]:
     """Name the holders that nothing waits for, in the words that commands of release 0.4.0 show."""
     evidence = verdict.evidence
