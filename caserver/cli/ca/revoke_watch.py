@@ -87,7 +87,7 @@ class Watch:
         return Wait(report, self._pause, self._tell, self._narrator.told)
 
     def _note(self, before: Report, report: Report) -> None:
-        if not is_withdrawn(before) and (is_withdrawn(report) or not report["RootIDs"]):
+        if not is_withdrawn(before) and is_withdrawn(report):
             self._narrator.steps(f"Remove the root {root} from the trust bundle." for root in before["RootIDs"])
             if self._force:
                 self._unknown = report["Unknown"] or before["Unknown"]

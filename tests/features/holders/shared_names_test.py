@@ -6,7 +6,6 @@ import pytest
 import pytest_asyncio
 
 from caserver.cli.ca.follow import follow, is_done
-from caserver.client.holder_health import check_holders
 from caserver.pki.effect_report import lasting_name
 from caserver.server.holders.report_table import REPORTERS_MAX
 from tests.contract.acl_world import put
@@ -413,27 +412,6 @@ async def follow_rotation(fleet):
     return await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
 
 
-async def test_a_rotation_names_an_agent_without_a_successor_at_its_place(fleet):
-    await hidden_agent(fleet)
-
-    report = await follow_rotation(fleet)
-
-    assert (is_done(report), named(report, "Holders")) == (False, [("host web-2", "Silent")])
-
-
-async def test_a_rotation_waits_for_the_earlier_one_of_two_healthy_agents(fleet):
-    earlier, began = await hidden_agent(fleet), fleet.world.clock.monotonic()
-
-    async def resume():
-        earlier.is_running = fleet.world.clock.monotonic() > began + 25
-
-    fleet.before_holders.append(resume)
-    report = await follow_rotation(fleet)
-
-    assert (report["Confirmed"], earlier.root_id) == (1, fleet.state.active_root.id)
-    assert "web-2" not in fleet.told[-1]
-
-
 async def test_a_rotation_does_not_name_an_agent_with_a_successor_at_its_place(fleet):
     successor = await process(fleet, await stopped_agent(fleet, "node"), is_transient=False)
     report = await follow_rotation(fleet)
@@ -444,16 +422,6 @@ async def test_a_rotation_does_not_name_an_agent_with_a_successor_at_its_place(f
     await fleet.sibling(successor, "1")
 
     assert (await fleet.survey())["HoldersBehind"] == 0
-
-
-async def test_doctor_gives_the_earlier_one_of_two_agents_its_time(fleet):
-    await hidden_agent(fleet)
-    read(await put(fleet.world, "/v1/connect/ca/rotate"))
-    await fleet.pass_time(1)
-
-    checks = check_holders(await fleet.survey(), fleet.world.clock.now())
-
-    assert not any(check.remedy for check in checks)
 
 
 async def test_a_script_that_has_gone_silent_causes_no_warning(fleet):

@@ -36,13 +36,11 @@ from caserver.server.api.handlers.ca_status import Doubt
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.rotation.revocation_time import RevocationTime, revocation_time
 from caserver.server.holders.evidence import add_partners, unable_partners
-from caserver.server.holders.findings import Group
+from caserver.server.holders.findings import NAMED_MAX, Group
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import Goal
 from caserver.server.operations.revocation import DismissHolders
 from caserver.server.state.machine.federation_apply import partners_of
-
-NAMED = 100  # holders of each kind in an answer
 
 
 class RevocationWaits(Document, frozen=True):
@@ -86,7 +84,8 @@ class Holders(Document, frozen=True):
     failing: Failing
     at_risk: AtRisk
     holders: Annotated[
-        tuple[Straggler, ...], Meta(description=f"The first {NAMED} that fail, that are at risk, and that are behind.")
+        tuple[Straggler, ...],
+        Meta(description=f"The first {NAMED_MAX} that fail, that are at risk, and that are behind."),
     ]
     unattended: Annotated[tuple[str, ...], Meta(description="Always empty: such holders count as behind.")]
     unknown: Doubt
@@ -134,7 +133,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         moving=evidence.moving,
         failing=len(found.failing),
         at_risk=len(found.at_risk),
-        holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED), *evidence.findings[:NAMED]])),
+        holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED_MAX), *evidence.findings[:NAMED_MAX]])),
         unattended=(),
         unknown=found.census.doubt(),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
