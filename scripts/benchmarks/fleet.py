@@ -2,8 +2,8 @@
 
 Three durable servers with ACLs, audit trails and the limits that `caserver init` writes. All sizes get the same settings
 and the same number of processes for their hosts, so that they can be compared. Each simulated host has its own address,
-join token, token and service. It logs in, reconnects and reports like an agent with `exec`. The run fails if a host gets no
-leaf; a sample of the leaves is verified. The key exchange of TLS uses P-256, whatever this machine prefers.
+join token, token and service. It logs in, reconnects and reports like an agent with `exec` and `check`. The run fails if a
+host gets no leaf; a sample of the leaves is verified. The key exchange of TLS uses P-256, whatever this machine prefers.
 
 With --former, release 0.3.0 runs in alternation, with its own hosts and command, and with the best settings of its manual.
 The last table then has each ratio beside its target. The cost of a host is what it adds to servers without hosts. At rest,

@@ -1,4 +1,4 @@
-"""A simulated workload agent with one service and a command that reloads it, light enough for thousands in a process.
+"""A simulated workload agent with one service, a command that reloads it and a check, light enough for thousands in a process.
 
 It has the requests and times of ``workload/joining.py``, ``client/feed.py``, ``client/login.py``, ``workload/commands.py`` and
 ``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate.
@@ -107,6 +107,8 @@ class Host:
         self._orders = [(make_csr(key, uri), key) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
         self._reporter = os.urandom(effect_report.TAG_LENGTH // 2).hex()
+        if not shared.is_former:
+            self._ca.presence = {effect_report.REPORTER: self._reporter}
         self._has_roots, self._has_order, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._body, self._active, self._reports = b"", "", ""
         self._leaf: _Leaf | None = None
@@ -269,18 +271,25 @@ class Host:
                 loaded, free_at = _files(self._leaf, self._body), time.monotonic() + commands.PAUSE
             leaf, is_last = self._leaf, len(_shown(self._body).roots) == 1
             if loaded is not None and leaf.root == self._active and (loaded, self._reports) != reported:
-                reported = loaded, await self._report(loaded)
+                reported = loaded, await self._report(loaded, reported[1] if reported else "")
             self._report_at = inf
             if leaf is not counted and (self._orders or is_last):
                 counted = leaf
                 received.put_nowait((leaf.pem, public_key_der(leaf.key.public_key())))
                 self._shared.starting.release()
 
-    async def _report(self, files: _Files) -> str:
-        """Send a report until a server takes it, and return the header of the answer."""
+    async def _report(self, files: _Files, informed: str) -> str:
+        """Send a report until a server takes it, and return the header of the answer; ``informed`` is the last result.
+
+        The result is empty if that server may lack the list of services.
+        """
         expires_at = int(x509.load_pem_x509_certificate(files.leaf.pem.encode()).not_valid_after_utc.timestamp())
-        service = effect_report.ServiceReport(self.service, expires_at, files.roots, files.path, confirmed=True)
-        body = msgspec.json.encode(effect_report.Report(self._reporter, (service,), run=self._reporter))
+        service = effect_report.ServiceReport(
+            self.service, expires_at, files.roots, files.path, confirmed=True, verified=True
+        )
+        configured = None if informed == self._reports else (self.service,)
+        report = effect_report.Report(self._reporter, (service,), run=self._reporter, configured=configured)
+        body = msgspec.json.encode(report)
         backoff = Backoff(*reports._RETRY, _entropy)
         while True:
             try:
@@ -291,4 +300,5 @@ class Host:
                 await asyncio.sleep(pause)
             else:
                 self._shared.counts["reports"] += 1
-                return answer[0].get(_REPORTS, "")
+                header = answer[0].get(_REPORTS, "")
+                return header if configured or header == informed else ""

@@ -72,6 +72,7 @@ class Servers:
         self._calling: dict[Connection, Address | None] = {}  # with the server whose failure ends the call
         self._is_idle, self._query_ends_at = asyncio.Event(), inf
         self.token, self.waits = "", waits.Waits()
+        self.presence: dict[str, str] = {}  # parameters by which blocking queries show that the host is connected
 
     @property
     def _limits(self) -> waits.Limits:
@@ -173,7 +174,8 @@ class Servers:
             wait = _POLL if is_former else self.waits.plan(began, last.get(signs_of_life.DIGEST.lower(), ""))
             if not is_former and at in self._calling.values():
                 wait = self.waits.probe(began)
-            query = urlencode(sorted({"index": last[INDEX], "servers": self._list_index, **wait.parameters}.items()))
+            parameters = {"index": last[INDEX], "servers": self._list_index, **wait.parameters, **self.presence}
+            query = urlencode(sorted(parameters.items()))
             self._query_ends_at = inf if is_former else began + wait.seconds
             try:
                 return await self._send(at, "GET", f"{ROOTS}?{query}", wait.timeout, token=self.token)

@@ -1,4 +1,6 @@
-"""The time of ``connect ca revoke`` with five real workload agents: with a command for each, and with files alone.
+"""The time of ``revoke`` with five real workload agents: with nginx and a check, with a command, and with files alone.
+
+Only a check verifies a host. The other kinds get time to load their files after the withdrawal.
 
 The agents have joined three durable servers over HTTPS, and have been idle for some seconds. The time ends when the
 command has ended and the files of each agent have only the new root.
@@ -7,6 +9,8 @@ command has ended and the files of each agent have only the new root.
 from __future__ import annotations
 
 import argparse
+import os
+import shutil
 import time
 from contextlib import ExitStack
 from statistics import fmean
@@ -16,28 +20,41 @@ from scripts.benchmarks.fleet_cluster import Release, releases, revoke, servers,
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.programs.examples import Machine, run_nginx
 
 AGENTS = 5
-KINDS = {"exec": (["-exec=true"], 15), "files": ([], 21)}  # with the flags of an agent, and the target in seconds
+KINDS = ("check", "exec", "files")
+TARGET = 15  # seconds, with a check
+_NGINX = 8443  # its port in the example
 
 
-def measure(release: Release, flags: list[str]) -> float:
+def start_host(release: Release, machine: Machine, kind: str, stack: ExitStack) -> None:
+    """Start the programs of a machine that has its join string."""
+    home = machine.directory
+    flags = ["-service=web", f"-out={machine.files('web')}", f"-join-file={home}/join", f"-state-dir={home}/state"]
+    if kind == "exec":
+        flags += ["-exec=true"]
+    elif kind == "check":
+        flags += [f"-exec={home}/bin/systemctl reload nginx", f"-check={LOOPBACK}:{machine.port(_NGINX)}"]
+        (home / "nginx.unit").write_text(f"0 {os.getpid()}\n")  # the first reload does nothing
+    stack.enter_context(WorkloadAgent(home, *flags, environ=release.variables))
+    if kind == "check":
+        shutil.copy(machine.example("nginx/server.conf"), home / "conf.d")
+        run_nginx(machine)
+
+
+def measure(release: Release, kind: str) -> float:
     """Return the seconds of one revocation."""
     ports = free_ports(3)
     with servers(release, ports) as cluster, ExitStack() as stack:
-        leader, homes = cluster.leader(), [cluster.directory / f"host-{number}" for number in range(AGENTS)]
-        for home in homes:
-            home.mkdir()
-            options = [f"-service={home.name}", f"-out={home}/join", *(f"-server={LOOPBACK}:{each}" for each in ports)]
-            release.run("acl", "join-token", "create", *options, at=leader)
-            options = [
-                f"-service={home.name}",
-                f"-out={home}/files",
-                f"-join-file={home}/join",
-                f"-state-dir={home}/state",
-            ]
-            stack.enter_context(WorkloadAgent(home, *options, *flags, environ=release.variables))
-        stolen, files = stolen_host(leader), [home / "files/roots.pem" for home in homes]
+        leader = cluster.leader()
+        machines = [stack.enter_context(Machine([""])) for _ in range(AGENTS)]
+        for machine in machines:
+            options = [f"-out={machine.directory}/join", *(f"-server={LOOPBACK}:{port}" for port in ports)]
+            release.run("acl", "join-token", "create", "-service=web", *options, at=leader)
+            start_host(release, machine, kind, stack)
+        stolen = stolen_host(leader)
+        files = [machine.files("web") / "roots.pem" for machine in machines]
         old = files[0].read_text()
         time.sleep(PAUSE)  # the first run of a command must not delay the next one
         began = time.monotonic()
@@ -49,21 +66,22 @@ def measure(release: Release, flags: list[str]) -> float:
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of this benchmark."""
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default 3")
-    parser.add_argument("--kind", choices=KINDS, action="append", help="repeatable; default both")
+    parser.add_argument("--kind", choices=KINDS, action="append", help="repeatable; default all")
     parser.add_argument("--former", action="store_true", help="also measure release 0.3.0, in alternation")
 
 
 def run(options: argparse.Namespace) -> None:
-    """Print the mean time of each kind of agent beside its target."""
+    """Print the mean time of each kind of agent."""
+    kinds = options.kind or KINDS
+    if "check" in kinds and (os.geteuid() != 0 or not shutil.which("nginx")):
+        raise SystemExit("bench: the kind check needs nginx and root; choose another one with --kind")
     try:
-        with releases(with_former=options.former, changed={}) as compared:
-            for kind in options.kind or KINDS:
-                flags, target = KINDS[kind]
-                rounds = [[measure(each, flags) for each in compared] for _ in range(max(1, options.rounds))]
+        with releases(with_former=options.former, changed={}) as installed:
+            for kind in kinds:
+                compared = installed[:1] if kind == "check" else installed  # release 0.3.0 has no check
+                rounds = [[measure(release, kind) for release in compared] for _ in range(max(1, options.rounds))]
                 for release, times in zip(compared, zip(*rounds, strict=True), strict=True):
                     spread = f"{fmean(times):.1f} s ({min(times):.1f} to {max(times):.1f})"
-                    print(
-                        f"{kind:<7}{release.name:<14}{spread}" + ("" if release.is_former else f"; target {target} s")
-                    )
+                    print(f"{kind:<7}{release.name:<14}{spread}" + (f"; target {TARGET} s" if kind == "check" else ""))
     except Failed as exc:
         raise SystemExit(f"bench: {exc}") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -77,8 +78,9 @@ def test_every_host_of_a_fleet_gets_its_leaves_with_this_release_and_the_former_
     assert printed.splitlines()[-1].endswith("ratio at most 1.2")
 
 
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
 def test_a_revocation_of_real_agents_is_timed() -> None:
-    assert bench("revoke", "--rounds=1", "--kind=exec").endswith("; target 15 s\n")
+    assert bench("revoke", "--rounds=1", "--kind=check").endswith("; target 15 s\n")
 
 
 def test_fleets_of_two_sizes_are_compared_with_the_same_settings() -> None:
