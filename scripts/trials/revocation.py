@@ -10,7 +10,8 @@ from contextlib import ExitStack
 
 from scripts.trials.federation import tell
 from tests.testkit.trials.revocation.site import Site, unavailable
-from tests.testkit.trials.revocation.trial import SHORT, STAGES, Trial
+from tests.testkit.trials.revocation.stages import STAGES
+from tests.testkit.trials.revocation.trial import Trial
 
 PAUSE = 0.1  # seconds between two connections of a client
 
@@ -18,19 +19,20 @@ PAUSE = 0.1  # seconds between two connections of a client
 def main() -> int:
     """Return 1 if the trial failed."""
     parser = argparse.ArgumentParser(prog="scripts/revocation", description=__doc__)
-    choices = f"by default: {', '.join(STAGES)}; the tests run {', '.join(SHORT)}"
+    choices = f"by default all; they run in this order: {', '.join(STAGES)}"
     parser.add_argument("stages", nargs="*", metavar="STAGE", help=choices)
-    parser.add_argument("--without-partner", action="store_true", help="as in the tests: no step waits for a timer")
+    parser.add_argument("--without-partner", action="store_true", help="as in the tests: no step waits for a partner")
     options = parser.parse_args()
-    if unknown := [name for name in options.stages if name not in STAGES | SHORT]:
-        parser.error(f"there is no stage {unknown[0]}; choose from {', '.join(STAGES | SHORT)}")
+    if unknown := [name for name in options.stages if name not in STAGES]:
+        parser.error(f"there is no stage {unknown[0]}; choose from {', '.join(STAGES)}")
     if reason := unavailable():
         parser.error(reason)
+    stages = {name: stage for name, stage in STAGES.items() if name in (options.stages or STAGES)}
     os.environ["NO_PROXY"] = os.environ["no_proxy"] = "*"
     try:
         with ExitStack() as stack:
             site = Site(stack, tell, has_partner=not options.without_partner)
-            Trial(site, stack, pause=PAUSE, tell=tell).run(options.stages or [*STAGES])
+            Trial(site, stack, pause=PAUSE, tell=tell).run(stages)
     except AssertionError as exc:
         traceback.print_exc()  # with the logs of all programs
         print(f"failed: {exc}", file=sys.stderr)

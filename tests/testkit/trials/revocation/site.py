@@ -30,8 +30,8 @@ from tests.testkit.trials.fortnight.peers import Files
 
 DATABASE, ENVOY_CLIENT, NGINX_CLIENT = 5432, 9000, 9001  # ports in the examples
 _ID = "spiffe://{}/ns/default/dc/dc1/svc/{}"
-_AGENT = 'join_file = "{0}/join"\nstate_dir = "{0}/state"\nworkload "{1}" {{\n{2}\n}}\n'
-_NGINX = 'directory = "/run/caserver/{}"\nexec = ["reload-nginx"]'
+AGENT_FILE = 'join_file = "{0}/join"\nstate_dir = "{0}/state"\nworkload "{1}" {{\n{2}\n}}\n'
+RELOADS_NGINX = 'directory = "/run/caserver/{}"\nexec = ["reload-nginx"]'
 _SOCKET = 'socket = "/run/caserver/workload.sock"'
 _POSTGRESQL = """user = "postgres"
 directory = "/run/caserver/db"
@@ -48,6 +48,8 @@ def unavailable() -> str | None:
     """Return why this machine cannot run the trial."""
     if os.geteuid() != 0 or not all(map(shutil.which, ("nginx", examples.POSTGRESQL / "initdb", examples.ENVOY))):
         return "needs nginx, PostgreSQL, Envoy and root"
+    if subprocess.call(["unshare", "--uts", "--mount", "test", "-f", "/etc/machine-id"]):
+        return "needs namespaces and /etc/machine-id"
     with tempfile.TemporaryDirectory() as directory:
         try:
             with _small_disk(Path(directory)):
@@ -113,6 +115,7 @@ class Site:
             "rejected-secret": Fault("orders", "SecretRejected", partial(_lost_file, orders)),
             "stopped-agent": Fault("api", "Silent", partial(self._stopped, "api")),
             "empty-reload": Fault("db", "NotLoaded", partial(_wrong_cipher, db)),
+            "lost-grant": Fault("api", "NoGrant", self._lost_grant),
             "failing-last-reload": Fault("web", "CommandFailed", partial(_typo, web, only_at_withdrawal=True)),
             "stopped-agent-of-envoy": Fault("orders", "Silent", partial(self._stopped, "orders")),
         }
@@ -131,38 +134,47 @@ class Site:
         self.us.type("caserver connect ca partner add -service=orders @other.partner")
         self.eu.type("caserver connect ca partner add -service=billing @other.partner")
 
-    def _machine(self, name: str, texts: Mapping[str, str] | None = None) -> Machine:
+    def machine(self, name: str, texts: Mapping[str, str] | None = None) -> Machine:
         changed = {"8080": str(self._application), **(texts or {})}
         self.hosts[name] = machine = self._stack.enter_context(Machine([""], changed))
         _write_reload(machine)
         return machine
 
+    def invite(self, region: Region, name: str, *services: str) -> None:
+        """Put a join string on a machine."""
+        flags = " ".join(f"-service={service}" for service in services)
+        region.type(f"caserver invite {name} {flags} -out={name}.join")
+        shutil.move(region.shell.home / f"{name}.join", self.hosts[name].directory / "join")
+
+    def restart_agent(self, name: str) -> None:
+        assert self._agents[name].stop() == 0
+        self._agents[name].start()
+
     def _join(self, region: Region, name: str, block: str, service: str = "") -> None:
         machine, service = self.hosts[name], service or name
-        region.type(f"caserver acl join-token create -service={service} -host-name={name} -out={name}.join")
-        shutil.move(region.shell.home / f"{name}.join", machine.directory / "join")
+        self.invite(region, name, service)
         (file := machine.directory / "agent.hcl").write_text(
-            _AGENT.format(machine.directory, service, machine.adapt(block))
+            AGENT_FILE.format(machine.directory, service, machine.adapt(block))
         )
         self._agents[name] = self._stack.enter_context(machine.agent(file))
 
     def _nginx_server(self, name: str) -> None:
-        machine = self._machine(name)
-        self._join(self.us, name, _NGINX.format("web"), "web")
+        machine = self.machine(name)
+        self._join(self.us, name, RELOADS_NGINX.format("web"), "web")
         shutil.copy(machine.example("nginx/server.conf"), machine.directory / "conf.d")
         run_nginx(machine)
 
     def _nginx_client(self) -> None:
-        machine = self._machine("shop", {"web.internal:8443": "web.internal"})
+        machine = self.machine("shop", {"web.internal:8443": "web.internal"})
         self._stack.enter_context(_small_disk(machine.directory / "run"))
-        self._join(self.us, "shop", _NGINX.format("shop"))
+        self._join(self.us, "shop", RELOADS_NGINX.format("shop"))
         servers = " ".join(f"server {LOOPBACK}:{self.hosts[each].port(NGINX)};" for each in ("web", "api"))
         text = machine.example("nginx/client.conf").read_text() + UPSTREAM.format(servers=servers)
         (machine.directory / "conf.d/client.conf").write_text(text)
         run_nginx(machine)
 
     def _postgresql(self) -> None:
-        machine = self._machine("db", {"web.mesh.internal": "shop.mesh.internal"})
+        machine = self.machine("db", {"web.mesh.internal": "shop.mesh.internal"})
         (unit := machine.directory / "postgresql.unit").write_text(
             f"0 {os.getpid()}\n"
         )  # the first reload does nothing
@@ -191,7 +203,7 @@ class Site:
             _CHECKS: _CHECKS.replace("match", f"crl: {{filename: crl.pem}}\n{' ' * 16}match"),
         }
         regions = {"orders": self.us} | ({"billing": self.eu} if self.has_partner else {})
-        machines = [self._machine(name, texts) for name in regions]
+        machines = [self.machine(name, texts) for name in regions]
         for (name, region), other in zip(regions.items(), reversed(machines), strict=True):
             machine = self.hosts[name]
             self._join(region, name, _SOCKET)
@@ -202,6 +214,13 @@ class Site:
                 file.read_text().replace(example, ENDPOINT.format(address=LOOPBACK, port=other.port(ENVOY)))
             )
             run_envoy(machine)
+
+    @contextmanager
+    def _lost_grant(self) -> Iterator[None]:
+        """Somebody means to add a service, and replaces the present one."""
+        self.us.type("caserver hosts update api -service=metrics")
+        yield
+        self.us.type("caserver hosts update api -service=metrics -service=web")
 
     @contextmanager
     def _stopped(self, name: str) -> Iterator[None]:
