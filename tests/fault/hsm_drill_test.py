@@ -39,7 +39,9 @@ def on_token(hsm, directory, names, secret, *, backup=None):
 def with_traffic(cluster):
     with ExitStack() as stack:
         addresses = [stack.enter_context(hurried(node)) for node in cluster]
-        yield stack.enter_context(service_mesh(cluster.leader(), addresses, pause=PAUSE, servers=(NGINX,)))
+        # Without the check, `revoke` ends before an nginx that needs longer than -settle to load.
+        mesh = service_mesh(cluster.leader(), addresses, pause=PAUSE, servers=(NGINX,), checks_nginx=True)
+        yield stack.enter_context(mesh)
 
 
 def active_label(cluster):

@@ -43,8 +43,9 @@ workload "{service}" {{
   user      = "root"
   directory = "/run/caserver/{service}"
   exec      = ["systemctl", "reload", "nginx"]
-}}
+{check}}}
 """
+_CHECK = f'  check     = "{LOOPBACK}:{NGINX}"\n'
 # Each request makes a full handshake, and no failure is repeated at another server.
 UPSTREAM = "proxy_ssl_session_reuse off; proxy_next_upstream off; upstream web.internal {{ {servers} }}"
 ENDPOINT = "{{endpoint: {{address: {{socket_address: {{address: {address}, port_value: {port}}}}}}}}}"
@@ -141,6 +142,7 @@ def service_mesh(
     token: str = "",
     pause: float = PAUSE,
     servers: Sequence[int] = SERVERS,
+    checks_nginx: bool = False,
     prepared: Callable[[Machine, str], AbstractContextManager[str]] = lambda *_: nullcontext(""),
 ) -> Iterator[Mesh]:
     """Start the hosts. The agents use the servers of the CA at ``addresses``.
@@ -154,8 +156,8 @@ def service_mesh(
         hosts = stack.enter_context(two_hosts(addresses, servers))
         web, shop = hosts.web, hosts.shop
         agents = tuple(
-            stack.enter_context(_agent(machine, service, stack.enter_context(prepared(machine, service))))
-            for machine, service in ((web, "web"), (shop, "shop"))
+            stack.enter_context(_agent(machine, service, check, stack.enter_context(prepared(machine, service))))
+            for machine, service, check in ((web, "web", _CHECK if checks_nginx else ""), (shop, "shop", ""))
         )
         _run_python(web)
         tls = stack.enter_context(Identity("shop", socket=_socket(shop))).context(peers="web")
@@ -191,9 +193,9 @@ def _endpoints(ports: Sequence[int]) -> dict[str, str]:
     return {ENDPOINT.format(address="web.internal", port=NGINX): every, "web.internal:8443": "web.internal"}
 
 
-def _agent(machine: Machine, service: str, settings: str) -> WorkloadAgent:
+def _agent(machine: Machine, service: str, check: str, settings: str) -> WorkloadAgent:
     file = machine.directory / "mesh.hcl"
-    file.write_text(machine.adapt(AGENT.format(service=service)) + settings)
+    file.write_text(machine.adapt(AGENT.format(service=service, check=check)) + settings)
     return machine.agent(file)
 
 
