@@ -136,7 +136,7 @@ class Reporter:
                 self._take_part()
 
     def follow(
-        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str], is_connected: bool
+        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str] = (), is_connected: bool
     ) -> None:
         """Take the state of the feed. The last order has failed for ``failing``, and with 403 for ``forbidden``."""
         roots = memory.last_answer if is_connected and memory.last_answer and memory.last_answer.reports else None
@@ -309,7 +309,7 @@ class OwnReporter(Reporter):
         self._process, self._usable = os.getpid(), usable
 
     def follow(
-        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str], is_connected: bool
+        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str] = (), is_connected: bool
     ) -> None:
         """Take the state of the feed."""
         identities = self._usable.of(memory.identities) if self._usable else memory.identities

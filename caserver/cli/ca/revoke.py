@@ -94,7 +94,7 @@ def _finish(parsed: Parsed, api: API, query: Mapping[str, str], settle: float | 
     key = new_idempotency_key()
 
     def send(asked: Mapping[str, str]) -> Report:
-        return _send(api, asked, key if "finish" in asked else "")
+        return _send(api, asked, key if isinstance(run, Watch) and not run.has_begun else "")
 
     run: Watch | Run
     if leader_finishes:

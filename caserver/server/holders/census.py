@@ -218,9 +218,9 @@ class _Count:
     def _note_stranded(self, key: _Key, leaf: Receipt, reporter: str) -> None:
         if not reporter:
             self._stranded[key] = leaf
-        elif (order := self._announced.get((key, reporter))) is None:
+        elif (key, reporter) not in self._announced:
             self._note_recorded(key, leaf, reporter)
-        elif order.index <= leaf.index:  # it had its new leaf, but had not dropped the root
+        else:  # a later leaf does not prove that it has dropped the root
             self._withdrawn[key, reporter] = tag_of_id(leaf.root_id)
 
     def read_contacts(self, contacts: Iterable[Attendance]) -> Iterator[None]:
@@ -412,7 +412,7 @@ class _Count:
         if old is not None:
             self._census.deleted.setdefault(holding.service, {})[holding.name] = old
         if old is not None or holding.reports or holding.leaf.not_after > self._now:
-            root_id = self._active if old is None else old.root_id
+            root_id = holding.leaf.root_id if old is None else old.root_id
             self._census.deleted_accounts.setdefault(root_id, set()).add(holding.holder.owner)
 
     def _note_holder(self, holding: Holding, old: LeafBatch | None) -> None:

@@ -13,6 +13,7 @@ from math import inf
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from caserver.pki.effect_report import ANNOUNCED
 from caserver.server.holders.attendance import Attendance, reader_of
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.reported import GRACE
@@ -104,7 +105,8 @@ class Sightings(Struct):
         waiting = self.waiting.get(holder, ())
         if from_cache:
             return any(record.reporter == reader_of(service) for record in waiting)
-        return any(not record.listed_at or service in record.services for record in waiting)
+        agents = (record for record in waiting if ANNOUNCED.fullmatch(record.reporter))
+        return any(not record.listed_at or service in record.services for record in agents)
 
     def of_unnamed(self, holder: Holder, *, is_latest: bool) -> Sighting | None:
         """Return the contacts of a client that names only its token in its queries.

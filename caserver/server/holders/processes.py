@@ -55,34 +55,34 @@ class Processes:
         has_leaf = bool(leaf.index) and leaf.not_after > self._now
         found = list[Process]()
         for report in lasting:
-            ordered_at = leaf.at if report is reports[0] and not leaf.cache else 0.0
-            process = self._of_report(holder, report, ordered_at, is_latest=report is lasting[0])
+            process = self._of_report(holder, report, is_latest=report is lasting[0])
             if process.id and not process.retired and self._is_replaced(report, lasting):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
             if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
                 found.append(process)
         return found
 
-    def _of_report(self, holder: Holder, report: Reported, ordered_at: float, *, is_latest: bool) -> Process:
+    def _of_report(self, holder: Holder, report: Reported, *, is_latest: bool) -> Process:
         caller = self._caller(report.holder)
         key = caller.at_any_address, report.reporter
         listing = self.sightings.lists.get(key)
         if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
             listing = None
-        contacts = self.sightings.named.get(key)
+        is_unlisted = bool(listing and report.at < listing.listed_at and report.service not in listing.services)
+        # A single run may share its name with an agent that has other services.
+        contacts = None if is_unlisted and report.is_last else self.sightings.named.get(key)
         if not (listing or report.is_last) and (unnamed := self.sightings.of_unnamed(caller, is_latest=is_latest)):
             contacts = unnamed.joined(contacts)
-        process = self._process(holder, report, self._sighting(report, ordered_at, contacts), is_listed=bool(listing))
-        if listing and report.at < listing.listed_at and report.service not in listing.services:
+        process = self._process(holder, report, self._sighting(report, contacts), is_listed=bool(listing))
+        if is_unlisted and not report.is_last:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):
             return self._without_grant(process, report)
         return process
 
-    def _sighting(self, report: Reported, ordered_at: float, contacts: Sighting | None) -> Sighting:
-        """An order for a leaf is a call, too: its report may have been lost."""
-        last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at, ordered_at))
-        if report.is_last and max(ordered_at, contacts.called_at if contacts else 0) <= report.at:
+    def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
+        last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))
+        if report.is_last and not (contacts and contacts.called_at > report.at):
             return replace(last, presence=Presence.GONE) if note_of(report) == Note.SHUTS_DOWN else last
         sighting = last.joined(contacts)
         is_recent = abs(self._now - report.seen_at) < LINGER and not isinstance(report, LostReport)

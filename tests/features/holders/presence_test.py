@@ -15,6 +15,7 @@ from tests.contract.acl_world import MASTER, get, put
 from tests.contract.revoking import REPORT, new_key, read
 from tests.contract.world import waiting
 from tests.features.holders.receipts_test import record_leaves
+from tests.features.hosts import api_test as hosts_api
 from tests.features.machines import rig as machines
 from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
 
@@ -307,6 +308,7 @@ async def test_an_order_without_a_report_is_a_call(fleet, shuts_down):
     read(await fleet.dismiss(name="web-1"))
 
     read(await web.renew())
+    await fleet.pass_time(QUIET)
 
     assert await blockers(fleet) == [("host web-1", "Away")]
 
@@ -338,6 +340,33 @@ async def test_doctor_warns_of_a_removed_service_that_has_missed_a_change(fleet)
         await fleet.pass_time(1)
 
     assert warned == [False, True]
+
+
+async def test_the_order_of_another_client_does_not_end_a_dismissal(fleet):
+    dead = await fleet.reporting(await fleet.token())
+    await fleet.stop(dead)
+    read(await fleet.dismiss(name=f"token {dead.id} at 127.0.0.1"))
+
+    await fleet.holder("web", dead.token, dead.id)
+
+    assert (await fleet.survey())["Gone"] == 1
+
+
+async def test_an_agent_does_not_speak_for_a_single_run_with_its_state(fleet):
+    once = await fleet.checked("web-1")
+    await once.report(is_last=True)
+    await fleet.stop(once)
+
+    await put(fleet.world, REPORT, {"Reporter": once.reporter, "Services": [], "Configured": ["other"]}, once.token)
+
+    assert await blockers(fleet) == [("host web-1", "Away")]
+
+
+async def test_a_host_is_connected_at_its_login(fleet):
+    invited = await hosts_api.made(fleet.world, "web", HostName="web-1")
+    read(await hosts_api.join(fleet.world, hosts_api.proof(fleet.world), invited["JoinToken"]))
+
+    assert (await fleet.presence())["web-1"] == "connected"
 
 
 async def test_a_watcher_of_the_roots_does_not_stand_for_a_leaf_from_the_cache(fleet):

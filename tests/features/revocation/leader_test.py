@@ -139,6 +139,7 @@ async def test_a_holder_with_a_new_leaf_and_the_withdrawn_root_stays_at_risk_aft
     await fleet.stop(fleet.web)
     await fleet.finish("skip-away")
     await fleet.run_for(10)
+    read(await fleet.web.renew())
 
     fleet.restart_servers()
     await fleet.pass_time(100)
@@ -171,6 +172,7 @@ async def test_a_delivery_counts_until_the_bundle_changes(fleet):
 
     report = await fleet.status()
     assert (report["Step"], report["Undelivered"]) == ("withdraw", ["eu.example"])
+    read(await fleet.ask({"hold": ""}))
     repeated = await fleet.finish(delivered="eu.example")  # by a script that has not seen the withdrawal
     assert (repeated["Undelivered"], "does not count this time" in repeated["Warnings"][0]) == (["eu.example"], True)
     assert (await fleet.finish(delivered="eu.example"))["RootIDs"] == []

@@ -53,7 +53,7 @@ def without(bug):
 
 
 def test_months_of_faults_and_changes():
-    reports = [simulate(drawn(seeded(seed), 5)) for seed in (3, 7)]
+    reports = [simulate(drawn(seeded(seed))) for seed in (3, 7)]
     counts = sum((each.counts for each in reports), Counter())
 
     assert [each.violation for each in reports] == ["", ""]

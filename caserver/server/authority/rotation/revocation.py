@@ -33,6 +33,7 @@ from caserver.errors import (
     PermissionDenied,
     Unavailable,
 )
+from caserver.former import keep_names
 from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
@@ -411,3 +412,6 @@ def _described(state: CAState, step: Step, plan: Plan) -> str:
 
 def _removal(root_id: str) -> str:
     return f"Remove the root {root_id} from the trust bundle."
+
+
+keep_names(__name__)

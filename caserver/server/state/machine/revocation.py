@@ -109,12 +109,13 @@ def _bundle(state: CAState) -> tuple[str, ...]:
 
 def _steered(state: CAState, course: Course, steering: Steering) -> Course:
     delivered = tuple(sorted({*deliveries(state, course), *steering.delivered}))
+    is_kept = steering.is_held and not delivered  # a hold must not make a repeated ``-delivered`` look new
     return Course(
         is_held=steering.is_held,
         settle=course.settle if steering.settle is None else steering.settle,
         skipped=course.skipped.update(dict.fromkeys(steering.skip.ids, steering.skip.at)),
-        delivered=delivered,
-        delivered_roots=_bundle(state) if delivered else (),
+        delivered=course.delivered if is_kept else delivered,
+        delivered_roots=course.delivered_roots if is_kept else _bundle(state),
     )
 
 
