@@ -18,7 +18,9 @@ from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, Verdict
 from caserver.server.authority.post_quantum.rules import Question
 from caserver.server.holders.census import Census
-from caserver.server.holders.holding import Holding
+from caserver.server.holders.holding import Holding, Process
+from caserver.server.holders.reasons import Reason
+from caserver.server.holders.reported import GRACE
 from caserver.server.operations.ca import Plan
 from caserver.server.operations.post_quantum import Consent, TrialFinding, TrialResult
 from caserver.server.state.stored.model import CAState
@@ -53,11 +55,11 @@ def progress(census: Census, trial_id: str) -> Progress:
     return Progress(answers, answers == len(running) and not census.awaits_reports)
 
 
-def result_of(state: CAState, census: Census, question: Question, trial_id: str) -> TrialResult:
+def result_of(state: CAState, census: Census, question: Question, trial_id: str, now: int) -> TrialResult:
     """Sort the services by their worst holder."""
     holders = defaultdict[str, dict[str, list[str]]](dict)
     for holding in census.holdings:
-        for reason in _reasons(holding, trial_id):
+        for reason in _reasons(holding, trial_id, now):
             holders[holding.service].setdefault(reason, []).append(holding.name)
     accepting, refusing, unchecked = list[str](), list[TrialFinding](), list[TrialFinding]()
     for service, by_reason in sorted(holders.items()):
@@ -73,13 +75,21 @@ def result_of(state: CAState, census: Census, question: Question, trial_id: str)
     return TrialResult(question.root, question.leaves, tuple(accepting), tuple(refusing), tuple(unchecked))
 
 
-def _reasons(holding: Holding, trial_id: str) -> set[str]:
+def _reasons(holding: Holding, trial_id: str, now: int) -> set[str]:
     """Return the reasons of all processes of a holder; an empty one stands for acceptance."""
     if not holding.reports:
         return {_NO_REPORTS}
     answered = [each for each in holding.reports if each.trial == trial_id]
     found = {"" if each.verdict == Verdict.ACCEPTS else _WORDS.get(each.verdict, _SILENT) for each in answered}
-    return found | {_SILENT for each in holding.running if each.trial != trial_id}
+    asked = (process.report for process in holding.processes if _was_asked(process, now))
+    return found | {_SILENT for report in asked if report and report.trial != trial_id}
+
+
+def _was_asked(process: Process, now: int) -> bool:
+    """A process that seems replaced may only have lost its server during the trial."""
+    if process.retired is Reason.REPLACED:
+        return process.may_run or now - process.sighting.last_at < GRACE
+    return not process.retired
 
 
 def _unknown(state: CAState, census: Census) -> Iterator[str]:

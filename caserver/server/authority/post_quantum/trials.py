@@ -143,7 +143,7 @@ class Trials:
                 with suppress(CaserverError):  # a trial that stays open costs each new holder one request
                     await submit(self._log, SetTrial(epoch_seconds(self._clock), trial_id, is_open=False))
         _require_no_endpoint(census)
-        result = findings.result_of(self._log.state, census, question, trial_id)
+        result = findings.result_of(self._log.state, census, question, trial_id, epoch_seconds(self._clock))
         counts = {name: len(getattr(result, name)) for name in ("accepting", "refusing", "unchecked")}
         _log.info("trial of ML-DSA chains ended", root=question.root, leaves=question.leaves, **counts)
         return Tried(question, epoch, result, write.caller.request_id, self._clock.monotonic())
