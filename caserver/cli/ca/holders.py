@@ -94,6 +94,11 @@ class Told:
         self._problems.update(map(_key, holders))
         self._remedies.update(holder["Remedy"] for holder in holders)
 
+    def forget_holders(self) -> None:
+        """Let each holder be news again."""
+        self._problems.clear()
+        self._lines.clear()
+
     def news(self, holder: Report) -> str:
         """Return the line for an awaited holder; empty if it was named before, or if too many were."""
         is_failing = bool(holder.get("IsFailing"))

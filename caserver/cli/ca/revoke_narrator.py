@@ -30,6 +30,7 @@ class Narrator:
         self._force = force
         self._steps = set[str]()
         self._advised = set[tuple[str, str, str]]()
+        self._is_withdrawn = False
         self.told = Told()
         self.warnings: list[str] = []  # of all answers
         self.postponed: list[str] = []  # warnings that the caller must print
@@ -37,6 +38,9 @@ class Narrator:
     def note(self, report: Report, *, is_first: bool = False) -> None:
         """Print the steps and new warnings of an answer, and the blockers of the first one."""
         self.steps(report["Steps"])
+        if is_withdrawn(report) and not self._is_withdrawn:  # a holder that was named must now act a second time
+            self.told.forget_holders()
+        self._is_withdrawn = is_withdrawn(report)
         if is_first and report["RootIDs"] and "Blockers" in report:
             self._announce(escaped(report))
         # Warn now: some warnings need action before the end, and an interruption would lose them.
