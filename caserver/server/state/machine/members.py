@@ -35,7 +35,12 @@ from caserver.server.state.machine.revocation import restored_revocation
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.machine.theft import Theft, with_distrusted_root, without_key_copies
 from caserver.server.state.stored.jwt_issuer import key_purpose
-from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL, INHERITANCE_LEVEL, REMOVALS_LEVEL
+from caserver.server.state.stored.level_numbers import (
+    FEDERATION_LEVEL,
+    INHERITANCE_LEVEL,
+    PRESENCE_LEVEL,
+    REMOVALS_LEVEL,
+)
 from caserver.server.state.stored.model import CAState, PendingKey
 from caserver.server.state.stored.sealed import HMAC_KEY_PURPOSE, PENDING_KEY_PURPOSE, root_key_purpose, secret_purpose
 
@@ -193,7 +198,9 @@ MEMBERS: Mapping[str, Member] = {
     # Each leaf has an audit line of its own, and so have each dismissal and each decision about a revocation.
     "ledger": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "stranded": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "dismissed": Member(restore=restored_dismissals, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "dismissed": Member(
+        restore=FromLevel(PRESENCE_LEVEL, restored_dismissals), theft=unchanged, sealed={}, audit=Audit.OMITTED
+    ),
     "revocation": Member(restore=restored_revocation, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     # The decisions of operators about callers, services and partners.
     "acl": Member(restore=restored_acl, theft=unchanged, sealed={}, audit=Audit.SHOWN),
