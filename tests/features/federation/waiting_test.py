@@ -42,7 +42,7 @@ async def test_a_rotation_names_the_partner_that_it_waits_for_and_that_cannot_re
     with short_names():
         await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause))
 
-    assert "1 delivered but not verified, 1 unable to report (partner eu.example).\n" in us.told[-1]
+    assert "1 verified, 1 unable to report (partner eu.example).\n" in us.told[-1]
     assert "Ask the operator of each partner" in us.told[-1]
 
 

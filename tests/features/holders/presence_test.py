@@ -204,7 +204,8 @@ async def test_a_dismissal_spares_the_connected_process_and_ends_with_the_leaf(f
 
     await fleet.stop(moved)
     assert await blockers(fleet) == [("host web-1", "Away")]
-    await fleet.world.clock.advance(74 * 3600)
+    fleet.world.clock.jump(73 * 3600)
+    await fleet.world.clock.advance(3600)
     assert not fleet.state.dismissed
 
 

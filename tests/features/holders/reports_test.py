@@ -86,7 +86,7 @@ async def test_confirmed_holders_need_no_timer(leader):
         assert (seconds, web.accepts(thief.leaf), await fleet.codes()) == (3 * 0.25, False, [])
 
 
-@pytest.mark.parametrize(("confirms", "settle", "waits"), [(False, None, 14), (True, 20, 40), (False, 0, 0)])
+@pytest.mark.parametrize(("confirms", "settle", "waits"), [(False, None, 21), (True, 20, 40), (False, 0, 0)])
 async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confirms, settle, waits):
     await fleet.agent("web-1")
     await fleet.agent("web-2", confirms=confirms)

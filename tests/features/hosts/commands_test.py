@@ -16,6 +16,7 @@ from caserver.client.login import HostLogin
 from caserver.common.environment import release
 from caserver.common.join_string import JoinString
 from caserver.host.workload import joining
+from caserver.server.holders.attendance import LINGER
 from caserver.server.state.views.contacts import successors
 from tests.contract.acl_world import MASTER, get, guarded, made_token
 from tests.features.acl.commands_test import Session
@@ -120,10 +121,12 @@ async def test_a_host_of_a_group_knows_its_own_id_and_the_servers_know_when_it_j
 async def test_silent_hosts_are_counted_and_deleted_together(world, run):
     await with_two_hosts(world)
     await made(world, "web", HostName="new", TTL="24h")
+    await world.clock.advance(LINGER)
     assert {host.get("Presence") for host in await hosts(world)} == {"unknown", None}
     for _ in range(5):
         await world.clock.advance(1800)
         await join(world, proof(world, OTHER_KEY))
+    await world.clock.advance(LINGER)
 
     assert "WARN  hosts        2 of 2 are away: gone, runs" in await run("connect ca doctor", None)
     for wrong in ("", "-silent-for=30d", "-silent-for=1h", "-silent-for=-5h"):
@@ -161,6 +164,7 @@ async def test_doctor_counts_the_hosts_that_have_not_come_back_after_a_restore(w
     await with_two_hosts(world)
     backup = unchunked((await get(world, "/v1/snapshot")).body)
     assert "OK    hosts        2 joined" in await run("connect ca doctor", None)
+    await world.clock.advance(LINGER)
 
     assert (await world.fetch("PUT", "/v1/snapshot", {"X-Consul-Token": MASTER}, backup)).status == 200
     assert (await join(world, proof(world, later=1))).status == 200

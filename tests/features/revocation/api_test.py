@@ -58,7 +58,8 @@ async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, lead
 
         async def check():
             assert [await fleet.accepts(each.chain) for each in honest] == [True, True]
-            assert await fleet.codes() in (["RevocationUnfinished"], ["RevocationUnfinished", "RootDistrusted"])
+            unfinished = ["RevocationUnfinished"], ["RevocationUnfinished", "RootDistrusted"]
+            assert (await fleet.codes() in unfinished) == fleet.state.revocation.is_open
 
         fleet.each_second.append(check)
         names = {"host": "web-1", "accessor-id": victim.id, "service": "web", "all": "true"}
@@ -74,7 +75,7 @@ async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, lead
         assert "whose agent does not run" in warnings
         assert "read roots only at their start" in warnings
         assert ("must make a new key" in warnings) == (flag == "service")
-        assert fleet.world.clock.now().timestamp() - fleet.state.active_root.activated_at == 30 + 7
+        assert fleet.world.clock.now().timestamp() - fleet.state.active_root.activated_at == 30 + 2 * 7
 
 
 async def test_chains_are_shortened_some_seconds_before_the_root_goes(fleet):
@@ -119,7 +120,7 @@ async def test_a_holder_that_stays_behind_is_named_and_cut_off_only_by_force(fle
 
     began = fleet.world.clock.monotonic()
     report = await fleet.revoke({"host": "web-1"}, force=True)
-    assert fleet.world.clock.monotonic() - began == 7 + 7  # it does not wait for that holder again
+    assert fleet.world.clock.monotonic() - began == 3 * 7  # it does not wait for that holder again
     assert (report["RootIDs"], report["Behind"], count(fleet, ActivateRoot)) == ([], [behind], 2)
     assert [await fleet.accepts(each.chain) for each in (thief, stopped, running)] == [False, False, True]
 

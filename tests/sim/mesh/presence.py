@@ -93,5 +93,5 @@ class PresenceWitness:
             if program.loaded and program.loaded.chain[0].ends > world.loop.wall
         }
         if joined := world.cluster.machine.state.acl.host(host.id):
-            shown["the host"] = survey.presence_of(joined).presence is Presence.AWAY
+            shown["the host"] = survey.presence_of(joined, survey.timing.now).presence is Presence.AWAY
         return shown

@@ -10,6 +10,7 @@ from caserver.server.keys.sealed_values import Verifier
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.operations.ca import IssuedLeaf, Plan
 from caserver.server.operations.request import STEP_TIMEOUT, Writes, operation
+from caserver.server.operations.revocation import HoldersDismissed
 from caserver.server.operations.table import OPERATIONS
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.sealing import sealed_values
@@ -26,6 +27,7 @@ OF_ONE_ATTEMPT = {
     "steps",
     "warnings",
     "effects",
+    (HoldersDismissed, "holders"),
     *((Plan, each) for each in ("reason", "changes", "permissions", "modify_index")),
 }
 
@@ -103,11 +105,11 @@ def test_a_declaration_must_say_whether_the_operation_writes():
 @names(lambda row: row.writes is Writes.NOTHING)
 async def test_a_read_changes_nothing(name):
     scene = await Scene.of(name)
-    before = scene.servers.facts
+    before = scene.servers.facts, scene.log.entries
 
     await scene.ask()
 
-    assert (scene.servers.facts, scene.log.entries) == (before, ())
+    assert (scene.servers.facts, scene.log.entries) == before
 
 
 @names(lambda row: row.writes is Writes.LEDGER)

@@ -188,7 +188,7 @@ async def test_no_key_of_a_dropped_leaf_stays_in_memory() -> None:
     for number in range(500):
         await rig.get(f"s{number}")
     gc.collect()
-    kept = [each for each in gc.get_objects() if type(each).__name__ == "_Held" and each.leaf.service.startswith("s")]
+    kept = [each for each in gc.get_objects() if type(each).__name__ == "Held" and each.leaf.service.startswith("s")]
 
     assert len(kept) == 5
     assert len(rig.cache._due) < 200

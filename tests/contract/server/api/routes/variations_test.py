@@ -32,6 +32,7 @@ READ = tuple(
     route.path + {"/v1/agent/connect/ca/leaf/": "web", "/v1/health/node/": "n1"}.get(route.path, "")
     for route in ROUTES
     if route.method == "GET" and not route.path.startswith(("/v1/snapshot", "/v1/acl", "/ui/", "/.well-known/openid"))
+    if route.path != "/v1/connect/ca/revocation"  # not found before the first revocation
 )
 
 
