@@ -42,8 +42,8 @@ _Answer = TypeVar("_Answer")
 
 
 def cluster_level(api: API, failure: str) -> int:
-    """Ask for the cluster level; 0 if the server is too old to tell."""
-    return level_of(api.call(failure, "GET", "/v1/connect/ca/roots").headers)
+    """Ask for the cluster level; 0 if the server is too old to tell. A stale read needs neither a leader nor a root."""
+    return level_of(api.call(failure, "GET", "/v1/connect/ca/roots", query={"stale": ""}).headers)
 
 
 def require_level(level: int, feature: str) -> None:
