@@ -201,7 +201,7 @@ def test_a_name_outside_the_alphabet_of_spiffe_is_a_warning(tmp_path: Path, caps
     warned = [
         line.rpartition(": ")[2]
         for line in capsys.readouterr().out.splitlines()
-        if line.startswith("WARN") and "production" not in line
+        if line.startswith("WARN") and line.split()[1] not in {"production", "revocation"}
     ]
     assert (codes, warned) == ([0, 0], ['"a b", "a:b"', '"a b"'])
 

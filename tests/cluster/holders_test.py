@@ -1,5 +1,7 @@
 """Holders that are behind after a rotation, on real servers that restart, hang and die."""
 
+import shutil
+
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
 
@@ -24,7 +26,8 @@ def behind(node):
 
 def agent_of_host(home, node):
     """Return the agent of a host, which logs in and gets a new leaf of ``shop``."""
-    out = home / node.name
+    out = home / "run"
+    shutil.rmtree(out, ignore_errors=True)
     out.mkdir(parents=True)
     if not (home / "token").exists():
         made = node.put("/v1/acl/join-token", {"Services": ["shop"], "Description": home.name}, token=MANAGEMENT)
@@ -88,5 +91,6 @@ def test_a_replaced_pod_of_an_agent_does_not_stay_behind(tmp_path):
         cli(node, "rotate")
         assert names() == ["node", "restarted"]
 
-        with agent("successor", 'holder = "node"'):
+        shutil.rmtree(tmp_path / "node")  # a new pod has the same paths, but no files
+        with agent("node", 'holder = "node"'):
             wait_for("the report of the successor", lambda: names() == ["restarted"] or None)

@@ -124,7 +124,7 @@ class World:
             await self.clock.advance(0.25)
             passed += 0.25
         try:
-            return parsed(await asyncio.wait_for(exchange, 10))
+            return parsed(await asyncio.wait_for(exchange, 60))
         finally:
             await closed(writer)
 

@@ -314,6 +314,7 @@ def test_a_machine_joins_by_its_cloud_identity_and_leaves_only_at_its_shutdown(r
         reader.type(step)
     jwt = cloud_jwts.signed(cloud_jwts.aws("i-0a1b2c3d4e5f60718"), time.time(), life=900)
     machine.attempt("systemctl disable --now postgresql postgresql@15-main; caserver uninstall -erase")
+    admin.run("caserver hosts delete db-1")
     machine.path("/usr/local/bin/aws").write_text(f"#!/bin/sh\necho '{json.dumps({'WebIdentityToken': jwt})}'\n")
     machine.path(path).write_text(admin.run("cat shop.machine"))
 

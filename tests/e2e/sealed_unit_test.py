@@ -61,7 +61,7 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     host.run(HIDE)
     assert re.search("keeps trying: .*/run/bao/token: No such file", refusal(host, "caserver install cluster/ca1"))
     assert "the server has not started" in refusal(host, unseal)
-    host.run(SHOW)
+    host.run(f"systemctl kill -s STOP caserver; {SHOW}")  # otherwise its next attempt may come before the command
     typed(host, install)
     assert host.run("systemctl show -p MemorySwapMax --value caserver").strip() == "0"
     pid = host.run(". cluster/admin.env; systemctl show -p MainPID caserver")
