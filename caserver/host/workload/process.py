@@ -301,11 +301,14 @@ class Agent:
         """End the feed, and send the request by which an ephemeral agent or machine gives up its leaves."""
         if not (self._feed and self._access):
             return
-        self._feed.close()  # it must get no further leaf
-        former, runtime = self._ca, self._machine.runtime
-        self._ca = servers_of(self._settings.access, self._access[1], self._authorities, None, runtime)
-        self._ca.check = former.check
+        former = self._ca
         try:
+            # The end of the feed would abort a login in progress, and the next one would have to wait.
+            await within(self._clock, _LEAVE_WITHIN, self._workers.run(former.log_in))
+            self._feed.close()  # it must get no further leaf
+            runtime = self._machine.runtime
+            self._ca = servers_of(self._settings.access, self._access[1], self._authorities, None, runtime)
+            self._ca.check = former.check
             await within(self._clock, _LEAVE_WITHIN, self._workers.run(self._ca.call, method, path))
         except (ClientError, TimeoutError) as exc:
             _log.warning("this agent stays a holder until its leaves expire", error=str(exc) or "no answer in time")

@@ -195,3 +195,22 @@ async def test_only_a_shutdown_under_systemd_gets_a_last_report(
         await rig.reported(confirmed=True)
 
     assert (rig.ca.reports[-1].is_last, rig.ca.reports[-1].shuts_down) == (expected, expected)
+
+
+async def test_a_sidecar_that_ends_during_its_login_still_releases_its_leaves(rig, tmp_path):
+    (tmp_path / "jwt").write_text("jwt")
+    login = {"auth_method": "pods", "bearer_token_file": str(tmp_path / "jwt")}
+    agent, settings = rig.made({"web": files(tmp_path / "web")}, ephemeral=True, login=login)
+    loop = asyncio.get_running_loop()
+
+    def log_in_slowly(_body, _token):
+        loop.call_soon_threadsafe(agent.stop)
+        time.sleep(0.3)
+        return b'{"SecretID": "secret", "CreateTime": "2030-01-01T00:00Z", "ExpirationTime": "2030-01-01T01:00Z"}'
+
+    rig.ca.routes["/v1/acl/login"] = log_in_slowly
+    rig.ca.routes["/v1/connect/ca/release"] = lambda *_: b"true"
+
+    await agent.run(settings)
+
+    assert [token for _, path, token in rig.ca.asked if "/release" in path] == ["secret"]
