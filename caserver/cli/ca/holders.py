@@ -42,8 +42,9 @@ _Answer = TypeVar("_Answer")
 
 
 def cluster_level(api: API, failure: str) -> int:
-    """Ask for the cluster level; 0 if the server is too old to tell. A stale read needs neither a leader nor a root."""
-    return level_of(api.call(failure, "GET", "/v1/connect/ca/roots", query={"stale": ""}).headers)
+    """Ask for the cluster level; 0 if the server is too old to tell."""
+    # Like a default read, this one refuses the level of a server that is cut off. But it does not wait for a first root.
+    return level_of(api.call(failure, "GET", "/v1/connect/ca/roots", query={"max_stale": "1ms"}).headers)
 
 
 def require_level(level: int, feature: str) -> None:

@@ -95,6 +95,16 @@ def test_a_lower_level_is_refused_before_anything_changes(server, capsys, words)
     assert queries(server) == []
 
 
+def test_the_level_of_a_server_that_is_cut_off_does_not_count(server, capsys):
+    server.computed["/v1/connect/ca/roots"] = lambda asked: (
+        ("{}", 200) if "?stale" in asked.target else ("No cluster leader", 500)
+    )
+
+    assert main(["holders", "dismiss", "a"], {"CONSUL_HTTP_ADDR": server.address}) == 1
+
+    assert "the cluster has no leader" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ("end", "last"),
     [({"Unchecked": 1}, [3]), ({"Unverified": {"Total": 1}}, [3]), ({"Unverified": {"Total": 0}}, []), ({}, [])],
