@@ -67,7 +67,7 @@ def test_the_host_that_is_behind_stays_known(tmp_path):
             assert ("host west" in text, "host east" in text, "unknown" in text) == (True, False, False), text
 
 
-def test_a_replaced_pod_of_an_agent_does_not_stay_behind(tmp_path):
+def test_a_pod_that_returns_without_its_files_does_not_stay_behind(tmp_path):
     with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
         node = cluster.leader()
         token = node.put("/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "shop"}]}, token=MANAGEMENT).json()
@@ -91,6 +91,6 @@ def test_a_replaced_pod_of_an_agent_does_not_stay_behind(tmp_path):
         cli(node, "rotate")
         assert names() == ["node", "restarted"]
 
-        shutil.rmtree(tmp_path / "node")  # a new pod has the same paths, but no files
+        shutil.rmtree(tmp_path / "node")
         with agent("node", 'holder = "node"'):
             wait_for("the report of the successor", lambda: names() == ["restarted"] or None)

@@ -147,10 +147,9 @@ class OwnContacts:
             self._has_ended.set()
 
     def note_order(self, holder: str, reporter: str) -> None:
-        """Count an order for leaves as a contact, because its report may get lost. An older agent has its contact already."""
-        if not (self._queries[holder, ""] or (holder, "") in self._ended):
-            self.begin(holder, reporter)
-            self.end(holder, reporter)
+        """Count an order for leaves as a contact, because its report may get lost."""
+        self.begin(holder, reporter)
+        self.end(holder, reporter)
 
     def note_services(self, holder: str, reporter: str, run: str, services: tuple[str, ...]) -> None:
         """Note all services that a process is configured for."""

@@ -21,6 +21,8 @@ from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import LostReport, Note, Reported, note_of
 from caserver.server.state.stored.model import CAState
 
+_SINGLE_RUN = "-once"  # enters the IDs of stored skips and dismissals
+
 
 class Processes:
     """Joins reports, contacts and the decisions of operators for one census."""
@@ -47,7 +49,7 @@ class Processes:
             return Process(None, Sighting(Presence.CONNECTED, int(leaf.at), leaf.at))
         contacts = None if leaf.cache else self.sightings.of_unnamed(caller, is_latest=True)
         sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
-        return self._process(holder, None, self._coverage.checked(sighting, self._now))
+        return self._process(holder, "", None, self._coverage.checked(sighting, self._now))
 
     def of_reports(self, holder: Holder, leaf: Receipt, reports: Sequence[Reported]) -> list[Process]:
         """Return the processes that have sent these reports on one service. ``reports`` has the latest first."""
@@ -64,17 +66,18 @@ class Processes:
 
     def _of_report(self, holder: Holder, report: Reported, *, is_latest: bool) -> Process:
         caller = self._caller(report.holder)
-        key = caller.at_any_address, report.reporter
-        listing = self.sightings.lists.get(key)
+        listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
         if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
             listing = None
         is_unlisted = bool(listing and report.at < listing.listed_at and report.service not in listing.services)
-        # A single run may share its name with an agent that has other services.
-        contacts = None if is_unlisted and report.is_last else self.sightings.named.get(key)
+        # A single run may share its name with an agent that has other services. It is a process of its own.
+        is_apart = is_unlisted and report.is_last and note_of(report) != Note.SHUTS_DOWN
+        reporter = report.reporter + _SINGLE_RUN if is_apart else report.reporter
+        contacts = self.sightings.named.get((caller.at_any_address, reporter))
         if not (listing or report.is_last) and (unnamed := self.sightings.of_unnamed(caller, is_latest=is_latest)):
             contacts = unnamed.joined(contacts)
-        process = self._process(holder, report, self._sighting(report, contacts), is_listed=bool(listing))
-        if is_unlisted and not report.is_last:
+        process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
+        if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):
             return self._without_grant(process, report)
@@ -92,12 +95,12 @@ class Processes:
         return self._coverage.checked(sighting, self._now)
 
     def _process(
-        self, holder: Holder, report: Reported | None, sighting: Sighting, *, is_listed: bool = False
+        self, holder: Holder, reporter: str, report: Reported | None, sighting: Sighting, *, is_listed: bool = False
     ) -> Process:
         """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
         if sighting.presence is Presence.CONNECTED:
             return Process(report, sighting, is_listed=is_listed)
-        name = process_id(holder, report.reporter if report else "")
+        name = process_id(holder, reporter)
         dismissal = self._state.dismissed and self._state.dismissed.get(name)
         if dismissal and sighting.called_at <= dismissal.at:
             sighting = replace(sighting, presence=Presence.GONE)
