@@ -43,7 +43,7 @@ _Answer = TypeVar("_Answer")
 
 def cluster_level(api: API, failure: str) -> int:
     """Ask for the cluster level; 0 if the server is too old to tell."""
-    # Like a default read, this one refuses the level of a server that is cut off. But it does not wait for a first root.
+    # A follower first catches up with the leader. A default read would also wait for the first root.
     return level_of(api.call(failure, "GET", "/v1/connect/ca/roots", query={"max_stale": "1ms"}).headers)
 
 

@@ -57,14 +57,14 @@ class Processes:
         has_leaf = bool(leaf.index) and leaf.not_after > self._now
         found = list[Process]()
         for report in lasting:
-            process = self._of_report(holder, report, is_latest=report is lasting[0])
+            process = self._of_report(holder, leaf, report, is_latest=report is lasting[0])
             if process.id and not process.retired and self._is_replaced(report, lasting):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
             if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
                 found.append(process)
         return found
 
-    def _of_report(self, holder: Holder, report: Reported, *, is_latest: bool) -> Process:
+    def _of_report(self, holder: Holder, leaf: Receipt, report: Reported, *, is_latest: bool) -> Process:
         caller = self._caller(report.holder)
         listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
         if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
@@ -72,8 +72,12 @@ class Processes:
         is_unlisted = bool(listing and report.at < listing.listed_at and report.service not in listing.services)
         # A single run may share its name with an agent that has other services. It is a process of its own.
         is_apart = is_unlisted and report.is_last and note_of(report) != Note.SHUTS_DOWN
-        reporter = report.reporter + _SINGLE_RUN if is_apart else report.reporter
-        contacts = self.sightings.named.get((caller.at_any_address, reporter))
+        if is_apart:  # only a leaf of its service shows that it has called again
+            reporter = report.reporter + _SINGLE_RUN
+            contacts = None if leaf.cache else Sighting(Presence.AWAY, int(leaf.at), leaf.at)
+        else:
+            reporter = report.reporter
+            contacts = self.sightings.named.get((caller.at_any_address, reporter))
         if not (listing or report.is_last) and (unnamed := self.sightings.of_unnamed(caller, is_latest=is_latest)):
             contacts = unnamed.joined(contacts)
         process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))

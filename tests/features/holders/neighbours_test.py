@@ -17,7 +17,7 @@ async def fleet():
 
 
 async def agent_after_a_last_report(fleet, *, shuts_down):
-    """End a process that has ``web``, and start an agent with its state and another service."""
+    """End a process that has ``web``, and start an agent with its state and another service. Return the first."""
     host = await made(fleet.world, "web", "other", HostName="web-1")
     token = read(await join(fleet.world, proof(fleet.world), host["JoinToken"]))["SecretID"]
     former = await fleet.reporting(await fleet.holder("web", token, host["ID"]), configured=("web",))
@@ -25,6 +25,7 @@ async def agent_after_a_last_report(fleet, *, shuts_down):
     await fleet.stop(former)
     await fleet.reporting(await fleet.holder("other", token, host["ID"]), configured=("other",), run="b" * 16)
     await fleet.pass_time(QUIET)
+    return former
 
 
 @pytest.mark.parametrize("flags", [["skip-away"], []], ids=["skip", "dismissal"])
@@ -36,6 +37,17 @@ async def test_an_agent_does_not_end_the_excusal_of_a_single_run(fleet, flags):
     await fleet.finish(*flags, host="shop-1", settle="30s")
 
     assert await fleet.run_for(160, step=2) is not None
+
+
+async def test_the_next_order_of_a_single_run_ends_its_dismissal(fleet):
+    once = await agent_after_a_last_report(fleet, shuts_down=False)
+    read(await fleet.dismiss(name="web-1"))
+    await fleet.pass_time(1)
+
+    read(await once.renew())
+    await fleet.pass_time(QUIET)
+
+    assert names((await fleet.survey())["Blockers"]) == [("host web-1", "Away")]
 
 
 async def test_a_service_is_unverified_if_its_machine_boots_without_it(fleet):
