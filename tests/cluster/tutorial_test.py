@@ -21,6 +21,7 @@ AFTER = {
     "caserver workload -service=api": "until [ -e web/cert.pem -a -e api/cert.pem ]; do sleep 0.1; done",
     "openssl s_server": "until (exec 3<>/dev/tcp/localhost/8443); do sleep 0.1; done",
     "kill ": "wait",
+    "for n in 1 2 3": "for n in 1 2 3; do until (exec 3<>/dev/tcp/127.0.0.$n/8501); do sleep 0.1; done; done",
     "caserver doctor": "until caserver status; do :; done",
 }
 NEXT = "== next command =="
