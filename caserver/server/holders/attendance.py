@@ -146,8 +146,8 @@ class OwnContacts:
             self._ended[holder, reporter] = self._clock.monotonic()
             self._has_ended.set()
 
-    def note_order(self, holder: str, reporter: str) -> None:
-        """Count an order for leaves as a contact, because its report may get lost."""
+    def note_call(self, holder: str, reporter: str) -> None:
+        """Note a contact that does not wait, such as an order for leaves, whose report may get lost."""
         self.begin(holder, reporter)
         self.end(holder, reporter)
 
@@ -161,8 +161,7 @@ class OwnContacts:
     def correct(self, record: Attendance) -> None:
         """Write a lasting contact again that a record of a former process has replaced, because its clock was ahead."""
         if record.server == self._server and self._queries[record.holder, record.reporter]:
-            self.begin(record.holder, record.reporter)
-            self.end(record.holder, record.reporter)
+            self.note_call(record.holder, record.reporter)
 
     def close_lapsed(self) -> None:
         """End each contact that has had no query for ``LINGER``."""

@@ -499,7 +499,7 @@ async def release_leaves(node: NodeView, call: Call) -> Reply:
 def _signed_reply(node: NodeView, call: Call, document: object, leaves: Sequence[IssuedLeaf], holder: str) -> Reply:
     def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
         if leaves and (reporter := _reporter(call)) not in {"", effect_report.TRANSIENT}:
-            node.receipts.presence.note_order(holder, reporter)
+            node.receipts.presence.note_call(holder, reporter)
         for leaf in leaves:
             node.receipts.note(leaf, holder if is_sent else "")
             if is_sent and effect_report.REPORTER not in call.options.flags:
