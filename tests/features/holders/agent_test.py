@@ -205,7 +205,7 @@ async def test_a_sidecar_that_ends_during_its_login_still_releases_its_leaves(ri
 
     def log_in_slowly(_body, _token):
         loop.call_soon_threadsafe(agent.stop)
-        time.sleep(0.3)
+        time.sleep(0.3)  # time to abort the login; an agent that rightly waits gives no sign of it
         return b'{"SecretID": "secret", "CreateTime": "2030-01-01T00:00Z", "ExpirationTime": "2030-01-01T01:00Z"}'
 
     rig.ca.routes["/v1/acl/login"] = log_in_slowly
