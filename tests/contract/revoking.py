@@ -179,6 +179,7 @@ class Fleet:
         """Let the server lose its memory. Its parts keep their references, so the table starts anew in place."""
         world = self.world
         self.queries = set()
+        followed = {name: vars(world.node.receipts)[name] for name in ("_number", "_has_arrived")}  # by running tasks
         world.node.receipts.__init__(
             world.log,
             leader=lambda: world.node.leader,
@@ -186,6 +187,7 @@ class Fleet:
             entropy=SeededEntropy(self.state.index),
             may_sign=lambda *_: True,
         )
+        vars(world.node.receipts).update(followed)
 
     async def survey(self):
         return read(await get(self.world, "/v1/connect/ca/holders"))

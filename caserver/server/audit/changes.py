@@ -94,6 +94,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    KeepFailures,
     KeepStranded,
     SteerRevocation,
 )
@@ -111,6 +112,7 @@ ROUTINE = (
     RestoreAbort,
     RaiseSequence,
     EndExcusals,
+    KeepFailures,
     KeepStranded,
 )
 

@@ -65,6 +65,7 @@ from caserver.server.authority.rotation.signing_request import SigningRequest
 from caserver.server.authority.upgrade import finish_upgrade
 from caserver.server.authority.upkeep.cleanups import Cleanups
 from caserver.server.authority.upkeep.forecast import forecast
+from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper, FailureKeeper
 from caserver.server.authority.upkeep.maintenance import Maintenance
 from caserver.server.authority.upkeep.needed_keys import AskBackups
 from caserver.server.authority.upkeep.provider_health import ProviderHealth
@@ -73,6 +74,7 @@ from caserver.server.authority.upkeep.validity import validity_problems
 from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.holders.census import TakeCensus
 from caserver.server.holders.pods import PodLeaves
+from caserver.server.holders.records import Records
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.operations.ca import (
     DROP_AFTER,
@@ -163,11 +165,13 @@ class Authority:
         libraries: Libraries,
         backups_of: AskBackups,
         download: Download,
+        records: Records | None = None,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
 
         ``reissued`` returns how many leaves a rotation replaces, apart from ``pod_leaves``.
         ``withheld`` learns of each recorded leaf that nobody gets. ``download`` reaches the endpoints of partners.
+        The leader stores the lasting facts in ``records``, such as the failures of agents.
         """
         self._log = log
         self._clock = clock
@@ -233,7 +237,10 @@ class Authority:
             guard=self.clock_guard,
             clock=clock,
         )
-        self._dismissals = Dismissals(log, census=census, clock=clock)
+        self._dismissals = Dismissals(census=census, clock=clock)
+        self._keepers = (
+            [FailureKeeper(log, records, clock), ExcusalKeeper(log, records, clock, census)] if records else []
+        )
         self._signing_request = SigningRequest(
             tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )
@@ -356,7 +363,7 @@ class Authority:
             self._refresh.run,
             self._jwt_keys.run,
             self._revocations.run,
-            self._dismissals.run,
+            *(keeper.run for keeper in self._keepers),
         )
         try:
             while True:

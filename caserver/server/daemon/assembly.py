@@ -216,6 +216,7 @@ def assemble(
         gate=gate,
         tokens=tokens,
         census=receipts.census,
+        records=receipts,
         reissued=receipts.reissued,
         pod_leaves=receipts.pod_leaves,
         withheld=receipts.note_withheld,

@@ -3,7 +3,8 @@
 This room decides when a revocation may say "Revoked". A **holder** (``identity``) is a host, token, login or pod with a valid
 leaf of a service. It has one or more **processes** (``holding``), and is as far as the slowest of them.
 
-**The sources.** Those in memory are in ``records``; ``node.receipts`` passes them to the other servers.
+**The sources.** Those in memory are in ``records``; ``node.receipts`` passes them to the other servers, and
+``authority.upkeep.holder_facts`` stores what must outlast them all.
 
 ==============  ===========================================  ==========================================================
 Source          Proves                                       Lasts
@@ -14,6 +15,7 @@ stranded leaf   a holder was behind at a withdrawal          on disk, until that
 ``tallies``     no leaf lacks a receipt                      while a server runs
 ``reported``    which roots and which chain are in effect    while a server runs; a connected agent sends it again
 ``attendance``  a process is connected; its services         while a server runs; a connected agent renews it
+``failures``    the last report of an agent was a failure    on disk, until its next report or the end of its leaf
 dismissal       an operator has declared a process gone      on disk, until its leaves expire
 skip            one revocation may go on without a process   on disk, until a restore or a further revocation
 ==============  ===========================================  ==========================================================

@@ -326,7 +326,7 @@ class _Count:
         otherwise the former name would stay behind.
         """
         with_leaves = self._accounts_with_leaves() if is_exact else None
-        latest_first = sorted([*reports, *self._stand_ins()], key=attrgetter("at"), reverse=True)
+        latest_first = sorted([*reports, *self._stand_ins(), *self._of_failures()], key=attrgetter("at"), reverse=True)
         processes = set[tuple[str, Holder, str]]()  # whose latest report has been read
         for done, report in enumerate(latest_first, 1):
             holder = self._merged(report.holder)
@@ -354,6 +354,19 @@ class _Count:
             has_later_order = leaf.index < self._unannounced[key]  # by a client that does not report
             if not (has_later_order and report.yields_to_order(self._now)):
                 yield report
+
+    def _of_failures(self) -> Iterator[LostReport]:
+        """Yield a report for each failed agent of a known holder, in case that nothing else names this agent."""
+        for failure in self._state.failures.values() if self._state.failures else ():
+            key = failure.service, self._merged(failure.holder)
+            if leaf := self._recorded.get(key):
+                own = replace(
+                    leaf, holder=failure.holder, not_after=failure.not_after, index=0, at=min(leaf.at, failure.at)
+                )
+                report = LostReport.of(own, failure.reporter)
+                # An order from before the restart has not ended the failure, so the agent was still running then.
+                if not (self._unannounced[key] >= self._census.remembered_from and report.yields_to_order(self._now)):
+                    yield report
 
     def _is_name_used_again(self, report: Reported, holder: Holder) -> bool:
         """Return whether a report ends a name under which a later leaf was ordered. It must not hide that order."""

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain
+
+from msgspec import Struct
 
 from caserver.pki.effect_report import tag_of_id
+from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process, process_id
-from caserver.server.holders.identity import UNKNOWN, ledger_name
+from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
-from caserver.server.state.machine.revocation import course_of
-from caserver.server.state.stored.holders import EXCUSED_MAX, Excusal, StrandedLeaf
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.reported import Reported
+from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.stored.holders import EXCUSED_MAX, Dismissal, Excusal, StrandedLeaf
 from caserver.server.state.stored.model import CAState
 
 
@@ -45,21 +51,62 @@ def is_skipped(state: CAState, process: Process) -> bool:
     return skipped_at is not None and process.sighting.called_at <= skipped_at
 
 
+def excusals_of(state: CAState) -> tuple[Mapping[str, Dismissal], Mapping[str, float]]:
+    """Return the dismissals, and the skips of an unfinished revocation."""
+    course = course_of(state)
+    return state.dismissed or {}, course.skipped if course and is_unfinished(state) else {}
+
+
+def _excused(state: CAState, census: Census) -> Iterator[tuple[Holding, Process, str, float]]:
+    """Yield each process that has a stored skip or dismissal, with its ID and the time of the later one."""
+    dismissed, skipped = excusals_of(state)
+    for holding in (*census.holdings, *census.gone):
+        for process in holding.processes:
+            name = process.id or process_id(holding.holder, process.report.reporter if process.report else "")
+            if at := max(dismissed[name].at if name in dismissed else 0, skipped.get(name, 0)):
+                yield holding, process, name, at
+
+
 def outdated(state: CAState, census: Census) -> Excusal:
     """Return the skips and dismissals whose processes have called since.
 
     They no longer count. But only the memory of the servers has that call, so a restart of all servers would revive them.
     """
-    course = course_of(state)
-    found = dict[str, float]()
-    for holding in census.holdings:
-        for process in holding.processes:
-            name = process.id or process_id(holding.holder, process.report.reporter if process.report else "")
-            dismissal = state.dismissed and state.dismissed.get(name)
-            at = max(dismissal.at if dismissal else 0, course.skipped.get(name, 0) if course else 0)
-            if at and (process.sighting.presence is Presence.CONNECTED or process.sighting.called_at > at):
-                found[name] = at
+    found = {
+        name: at
+        for _, process, name, at in _excused(state, census)
+        if process.sighting.presence is Presence.CONNECTED or process.sighting.called_at > at
+    }
     return Excusal(tuple(found)[:EXCUSED_MAX], max(found.values(), default=0.0))
+
+
+class Excused(Struct, frozen=True):
+    """The names under which skipped and dismissed processes would call. Other calls need no census."""
+
+    ids: frozenset[str] = frozenset()  # also of processes that the census lacks, as after a restart of all servers
+    holders: frozenset[Holder] = frozenset()
+    agents: frozenset[tuple[Holder, str]] = frozenset()  # with their reporters; they may return at another address
+
+    @classmethod
+    def of(cls, state: CAState, census: Census) -> Excused:
+        """Find the names in a census."""
+        found = [(holding.holder, process.report) for holding, process, _, _ in _excused(state, census)]
+        return cls(
+            ids=frozenset(chain(*excusals_of(state))),
+            holders=frozenset(holder for holder, _ in found),
+            agents=frozenset((holder.at_any_address, report.reporter) for holder, report in found if report),
+        )
+
+    def may_have_sent(self, records: Iterable[Receipt | Reported | Attendance]) -> bool:
+        """Return whether one of these records may show a call of such a process."""
+        callers = {(record.holder, "" if isinstance(record, Receipt) else record.reporter) for record in records}
+        return any(self._may_be(read_holder(holder), reporter) for holder, reporter in callers)
+
+    def _may_be(self, caller: Holder, reporter: str) -> bool:
+        return any(
+            holder in self.holders or (holder, reporter) in self.agents or process_id(holder, reporter) in self.ids
+            for holder in {caller, caller.at_any_address}
+        )
 
 
 def _kept_roots(process: Process) -> tuple[str, ...]:

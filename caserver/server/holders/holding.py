@@ -29,6 +29,7 @@ class Process(Struct, frozen=True, gc=False):
     retired: Reason | None = None  # why it no longer serves the service: REMOVED or REPLACED
     may_run: bool = False  # it is retired, but may yet show the contrary
     is_listed: bool = False  # it has sent its list of services, as agents do from release 0.5.0 on
+    stored_failure: str = ""  # in a later report, which this server lacks
 
     @property
     def is_away(self) -> bool:
@@ -38,7 +39,7 @@ class Process(Struct, frozen=True, gc=False):
     @property
     def last_failure(self) -> str:
         """The failure in its last report, however old that is."""
-        return self.report.obstacle if self.report and self.report.obstacle in FAILURES else ""
+        return self.report.obstacle if self.report and self.report.obstacle in FAILURES else self.stored_failure
 
 
 class Holding(Struct, frozen=True, gc=False):

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from caserver.pki.effect_report import Obstacle
 from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.deleted import lacks_service
+from caserver.server.holders.failures import later_failure
 from caserver.server.holders.holding import Process, process_id
 from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
@@ -108,7 +109,8 @@ class Processes:
         dismissal = self._state.dismissed and self._state.dismissed.get(name)
         if dismissal and sighting.called_at <= dismissal.at:
             sighting = replace(sighting, presence=Presence.GONE)
-        return Process(report, sighting, name, is_listed=is_listed)
+        failure = later_failure(self._state, report) if report else ""
+        return Process(report, sighting, name, is_listed=is_listed, stored_failure=failure)
 
     def _without_grant(self, process: Process, report: Reported) -> Process:
         """Let a running service fail whose host has lost the grant: a change would break it.
@@ -116,7 +118,7 @@ class Processes:
         An older agent sends no list, so only an obstacle shows that it still has the service.
         """
         obstacle = report.obstacle_at(self._now)
-        if not (process.is_listed or obstacle):
+        if not (process.is_listed or obstacle or process.stored_failure):
             return replace(process, retired=Reason.REMOVED, may_run=not process.is_away)
         if process.id and obstacle != Obstacle.NO_LEAF:
             return process

@@ -6,6 +6,7 @@ A read must not cause a log entry, so they are not replicated. All share one seq
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -74,6 +75,7 @@ class Records(ABC):
         self._known: dict[tuple[int, str], tuple[int, Receipt]] = {}  # serial, holder -> number, receipt; by number
         self._order: list[tuple[int, Receipt]] = []  # the values of ``_known``, and some replaced ones
         self._number = 0  # of the latest receipt or report
+        self._has_arrived = asyncio.Event()
         self._added = 0  # receipts and tallies so far
         self._latest = 0.0  # time of any receipt; later ones get a later time, even if the clocks of servers differ
         self._sweep_above = min(_SWEEP_MIN, most)
@@ -232,11 +234,21 @@ class Records(ABC):
     def after(self, number: int) -> list[Receipt | Reported]:
         """Return the receipts and reports with a higher number. Some may have been replaced."""
         receipts = self._order[bisect_right(self._order, number, key=itemgetter(0)) :]
-        return [each for part in (receipts, self._reports.after(number, self._number)) for _, each in part]
+        return [*(receipt for _, receipt in receipts), *self.reports_after(number)]
+
+    def reports_after(self, number: int) -> list[Reported]:
+        """Return only the reports among them."""
+        return [report for _, report in self._reports.after(number, self._number)]
 
     def contacts_after(self, number: int) -> list[Attendance]:
         """Return the same for the records of contacts."""
         return [record for _, record in self._contacts.after(number, self._number)]
+
+    async def arrival(self, number: int) -> None:
+        """Wait for a record with a higher number."""
+        while self._number <= number:
+            self._has_arrived.clear()
+            await self._has_arrived.wait()
 
     async def _count(self, state: CAState, coverage: Coverage) -> Census:
         """Return the holders."""
@@ -291,6 +303,10 @@ class Records(ABC):
     def _next_time(self) -> float:
         return max(self._clock.now().timestamp(), self._latest + _TICK)
 
+    def _note_arrival(self, at: float) -> None:
+        self._latest = max(self._latest, at)
+        self._has_arrived.set()
+
     def _add(self, receipt: Receipt) -> None:
         receipt = self._pods.add(receipt) if isinstance(receipt, PodReceipt) else receipt
         key = receipt.serial, receipt.holder
@@ -298,7 +314,7 @@ class Records(ABC):
         self._known.pop(key, None)
         self._known[key] = numbered = self._number, receipt
         self._order.append(numbered)
-        self._latest = max(self._latest, receipt.at)
+        self._note_arrival(receipt.at)
         if len(self._known) > self._sweep_above:
             self._sweep()
         elif len(self._order) > 2 * self._sweep_above:
@@ -326,12 +342,12 @@ class Records(ABC):
         names = {name: intern(getattr(record, name)) for name in ("holder", "server", "process")}
         shared = replace(record, services=_shared(record.services), **names)
         self._contacts.add(shared, self._number, expired_at=epoch_seconds(self._clock) - lifetime)
-        self._latest = max(self._latest, record.at)
+        self._note_arrival(record.at)
 
     def _add_report(self, report: Reported) -> None:
         self._number += 1
         self._reports.add(_with_shared_names(report), self._number)
-        self._latest = max(self._latest, report.at)
+        self._note_arrival(report.at)
 
     @property
     def _takes_reports(self) -> bool:

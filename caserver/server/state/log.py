@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from typing import Protocol, TypeVar
+
+from msgspec.json import encode
 
 from caserver.errors import CommitFailed, CommitUnknown, Conflict
 from caserver.server.raft.ports import (
@@ -22,6 +25,9 @@ from caserver.server.state.stored.results import Refused, Result
 from caserver.server.state.views.levels import require_level
 
 Selected = TypeVar("Selected")
+Item = TypeVar("Item")
+
+_PART_BYTES = 128 << 10  # half of the largest command
 
 
 class Log(Protocol):
@@ -96,6 +102,16 @@ async def commit_once(log: Log, command: Command) -> int:
     if result.record is None:
         raise Conflict(f"nothing has changed: {result.detail or result.reason}; try again")
     return result.record.index
+
+
+def in_parts(items: Iterable[Item]) -> list[tuple[Item, ...]]:
+    """Split small items into parts that each fit into a command."""
+    parts = defaultdict[int, list[Item]](list)
+    size = 0
+    for item in items:
+        size += len(encode(item))
+        parts[size // _PART_BYTES].append(item)
+    return [tuple(part) for part in parts.values()]
 
 
 def is_removed(_state: CAState, leadership: Leadership) -> bool:

@@ -419,7 +419,7 @@ async def test_a_restart_of_all_servers_keeps_an_excusal_unless_a_call_has_ended
         read(await fleet.dismiss(name="web-1"))
     if has_called:
         await web.report()
-    await fleet.pass_time(31)
+    await fleet.pass_time(1)
 
     fleet.restart_servers()
     await fleet.pass_time(QUIET)

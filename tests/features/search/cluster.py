@@ -16,7 +16,6 @@ from caserver.pki.proof import prove
 from caserver.server.api.call import Call
 from caserver.server.api.options import parse
 from caserver.server.api.serving.routing import find
-from caserver.server.authority.rotation.dismissals import _has_excusals
 from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ReadRevocation
 from tests.contract.acl_world import MASTER, ON
@@ -104,10 +103,10 @@ class Cluster:
         """Let the leader look at the revocation once."""
         await self._server.authority._revocations.look()
 
-    async def end_excusals(self):
-        """Let the leader end the skips and dismissals of holders that have called again."""
-        if _has_excusals(self.state, self._log.leadership):
-            await self._server.authority._dismissals.look()
+    async def keep_facts(self):
+        """Let the leader store failures, and end the skips and dismissals of holders that have called again."""
+        for keeper in self._server.authority._keepers:
+            await keeper.look()
 
     async def revocation(self):
         """Return the document of the latest revocation, without taking a step; None if it needs a decision first."""

@@ -66,8 +66,7 @@ async def _steer(world, query, *, is_held=False, **orders):
 async def _skip_away(world, request):
     answer = await request(world, "finish&skip-away")
     for holder in world.holders:
-        has_failed = holder.told and holder.told.obstacle
-        holder.is_skipped |= bool(holder.leaf) and not (holder.is_connected or has_failed)
+        holder.is_skipped |= bool(holder.leaf) and not (holder.is_connected or holder.has_failed)
     return answer
 
 
@@ -116,7 +115,8 @@ async def _go_below_a_company(world):
 
 async def _back_up(world):
     reply = await world.cluster.send("GET", "/v1/snapshot")
-    world.backup = Backup(b"".join(reply.pieces), world.state, world.promises)
+    failed = frozenset(holder.name for holder in world.holders if holder.has_failed)
+    world.backup = Backup(b"".join(reply.pieces), world.state, world.promises, failed)
 
 
 async def _restore(world):
@@ -131,6 +131,8 @@ async def _restore_into_new_cluster(world):
     await world.cluster.initialize(world.state.level)
     await _restore(world)
     world.promises = world.backup.promises
+    for holder in world.holders:
+        holder.has_failed = holder.name in world.backup.failed
     world.note_restart()
 
 

@@ -85,6 +85,7 @@ class Holder:
         self.trouble = None
         self.told = None  # the last report or order, while the servers remember it
         self.has_called = False  # since the start of the servers
+        self.has_failed = False  # by its last report
         # Decisions of the operator. They last until the holder calls again.
         self.is_skipped = False
         self.is_dismissed = False
@@ -261,6 +262,7 @@ class Host(Holder):
             await self.cluster.put(f"{CA}/report", document, token=self.token)
             self._last_sent = report
             self.told = report
+            self.has_failed = bool(report.obstacle)
             self.note_call()
 
     def _obstacle(self):

@@ -47,6 +47,7 @@ class _Outline:
             frozenset((host.name, host.services) for host in state.acl.hosts.values()),
             state.cluster_id == state.first_cluster_id,
             frozenset(state.dismissed or ()),
+            frozenset(state.failures or ()),
             frozenset((leaf.holder, self._number(leaf.root_id)) for leaf in state.stranded or ()),
         )
 
@@ -77,6 +78,7 @@ class _Outline:
             self._of_files(holder.loaded),
             told and (self._of_files(told.files), told.trouble, told.obstacle, told.is_last),
             holder.has_called,
+            holder.has_failed,
             holder.program_runs,
             holder.is_connected,
             holder.trouble,

@@ -45,6 +45,13 @@ SITUATIONS = {
         quick=3,
         slow=5,
     ),
+    "failures": Situation.of(
+        "front fails, revoke, backup, front goes away",
+        "-skip-away, servers restart, restore, restore into new cluster, front returns and is slow, front is repaired, "
+        "front goes away",
+        quick=2,
+        slow=4,
+    ),
     "presence": Situation.of(
         "front is slow, db fails, revoke",
         "-skip-away, leader looks, election, servers have just restarted, front goes away, db goes away, db is repaired",

@@ -39,6 +39,7 @@ class Backup:
     archive: bytes
     state: object
     promises: Promises
+    failed: frozenset  # names of the holders whose last report was a failure
 
 
 class World:
@@ -89,7 +90,7 @@ class World:
         await self._let_thief_try()
         self.take_notes()
         async with meanwhile(*(host.watch_roots() for host in connected)):
-            await self.cluster.end_excusals()
+            await self.cluster.keep_facts()
             await self._start_timers()
             self.clock.jump(PAUSE + seconds)
         self.is_rested = True

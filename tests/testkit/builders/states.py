@@ -49,7 +49,7 @@ from caserver.server.state.stored.commands import (
     SetServiceGrant,
     SetTrial,
 )
-from caserver.server.state.stored.holders import Excusal, Steering, StrandedLeaf
+from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import (
@@ -71,6 +71,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    KeepFailures,
     KeepStranded,
     SteerRevocation,
 )
@@ -229,6 +230,7 @@ pending_keys = st.builds(PendingKey, seals, st.binary(max_size=2), texts) | st.b
 grants = st.builds(ServiceGrant, claims, st.sampled_from([0, 900]))
 
 
+last_failures = st.builds(LastFailure, texts, texts, texts, texts, st.booleans(), instants.map(float), instants)
 excusals = st.builds(Excusal, tuples(texts), instants.map(float))
 steerings = st.builds(Steering, st.booleans(), st.sampled_from([None, 0.0, 1.5]), excusals, tuples(texts))
 COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
@@ -280,6 +282,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(
         BeginSteeredRevocation, request_ids, instants, indexes, st.just(Stolen("all")), tuples(root_ids), steerings
     ),
+    st.builds(KeepFailures, instants, tuples(st.tuples(texts, st.none() | last_failures))),
     st.builds(EndExcusals, instants, excusals),
     st.builds(SteerRevocation, request_ids, instants, steerings),
     st.builds(DismissProcesses, request_ids, instants, texts, excusals, instants),

@@ -35,7 +35,7 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
-from caserver.server.state.stored.holders import Excusal, Steering, StrandedLeaf
+from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
@@ -45,6 +45,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    KeepFailures,
     KeepStranded,
     SteerRevocation,
 )
@@ -170,6 +171,7 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
 def _holder_commands(state, name, at, chance):
     """Return some decisions about a revocation and its holders."""
     excusal = Excusal((chance.choice("abc"),), float(at))
+    failure = LastFailure("web", "host a", "0" * 16, "NotLoaded", False, float(at), at + 3600)
     steering = Steering(chance.random() < 0.3, chance.choice([None, 60.0]), excusal, (chance.choice("ab"),))
     roots = tuple(root.id for root in state.roots)
     found = [
@@ -177,6 +179,7 @@ def _holder_commands(state, name, at, chance):
         SteerRevocation(f"steer {name}", at, steering),
         DismissProcesses(f"dismiss {name}", at, "host a", excusal, at + 3600),
         EndExcusals(at, excusal),
+        KeepFailures(at, ((chance.choice("ab"), None), (chance.choice("abc"), failure))),
         KeepStranded(at, (StrandedLeaf("web", f"host {chance.choice('abcde')}", "aa", state.index, at, at + 3600),)),
     ]
     return chance.sample(found, 2)

@@ -2,52 +2,32 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.quoting import printable
-from caserver.errors import CaserverError, Conflict, NotFound
+from caserver.errors import Conflict, NotFound
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.evidence import finding_of
-from caserver.server.holders.excusals import excusal_of, out_of_contact, outdated
+from caserver.server.holders.excusals import excusal_of, out_of_contact
 from caserver.server.holders.findings import Group, in_order
 from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.reasons import Reason
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed
-from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, submit
-from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.revocation_commands import DismissProcesses, EndExcusals
+from caserver.server.state.stored.revocation_commands import DismissProcesses
 from caserver.server.state.views.hosts import find_host
 
-_LOOK_EVERY = 30.0  # seconds
 _SHOWN_MAX = 200  # characters of a name
 
 
 class Dismissals:
-    """Handles ``DismissHolders``, and ends dismissals and skips."""
+    """Handles ``DismissHolders``."""
 
-    def __init__(self, log: Log, *, census: TakeCensus, clock: Clock) -> None:
-        self._log = log
+    def __init__(self, *, census: TakeCensus, clock: Clock) -> None:
         self._census = census
         self._clock = clock
-
-    async def run(self) -> None:
-        """Call ``look`` while there are dismissals or skips, until cancelled."""
-        while True:
-            await self._log.changed(_has_excusals, False)
-            await self._clock.sleep(_LOOK_EVERY)
-            with suppress(CaserverError):  # the next look tries again
-                await self.look()
-
-    async def look(self) -> None:
-        """Remove the dismissals and skips of processes that have called again from the state."""
-        state = self._log.state
-        if (excusal := outdated(state, await self._census(state, always=True))).ids:
-            await submit(self._log, EndExcusals(epoch_seconds(self._clock), excusal))
 
     async def dismiss(self, write: Write, request: DismissHolders) -> HoldersDismissed:
         """Dismiss the holders; NotFound for an unknown name, Conflict for a holder that is connected."""
@@ -75,11 +55,6 @@ class Dismissals:
             command = DismissProcesses(attempt.caller.request_id, epoch_seconds(self._clock), title, excusal, until)
             index = await attempt.commit_once(command)
         return HoldersDismissed(Group.of(in_order(findings.values())), index)
-
-
-def _has_excusals(state: CAState, _leadership: Leadership) -> bool:
-    course = course_of(state)
-    return bool(state.dismissed or (course and course.skipped and is_unfinished(state)))
 
 
 def _vanished(census: Census) -> list[tuple[Holding, Process]]:

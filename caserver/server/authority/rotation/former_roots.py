@@ -10,7 +10,6 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 import structlog
-from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.common.awaiting import wait_at_most
@@ -37,7 +36,7 @@ from caserver.server.holders.reported import Goal
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.state.log import Log, in_parts
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.machine.trust_apply import link_name
@@ -46,7 +45,6 @@ from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, OWN_R
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.commands import DropLinks, PruneRoots
 from caserver.server.state.stored.custody import Keeper
-from caserver.server.state.stored.holders import StrandedLeaf
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import CARoot, CAState, KeyName, LeafBatch, RequestRecord
 from caserver.server.state.stored.results import Applied, Refused
@@ -65,7 +63,6 @@ from caserver.server.state.views.partner_views import (
 
 _DONE = {DistrustRoot: "root distrusted", ShortenChains: "chains shortened", WithdrawRoot: "root withdrawn"}
 _NAMED_MAX = 5  # services or holders in a warning
-_COMMAND_BYTES = 128 << 10  # half of what the log takes
 _CHAINED = "Pods have chains that end at this root, so verifiers of whole chains, such as java-spiffe, will reject them"
 
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
@@ -217,13 +214,8 @@ class FormerRoots:
 
 async def keep_stranded(attempt: Attempt, census: Census, root_ids: Sequence[str], now: int) -> None:
     """Store the holders that stay behind with these roots, in as many commands as their size needs."""
-    parts = defaultdict[int, list[StrandedLeaf]](list)
-    size = 0
-    for leaf in stranded_by(census, root_ids):
-        size += len(encode(leaf))
-        parts[size // _COMMAND_BYTES].append(leaf)
-    for part in parts.values():
-        await attempt.commit(KeepStranded(now, tuple(part)))
+    for part in in_parts(stranded_by(census, root_ids)):
+        await attempt.commit(KeepStranded(now, part))
 
 
 async def _commit(attempt: Attempt, request: RootRequest, command: commands.Command) -> int:

@@ -38,6 +38,7 @@ from caserver.server.state.machine.grants_apply import (
 from caserver.server.state.machine.holders_apply import (
     dismiss_processes,
     end_excusals,
+    keep_failures,
     keep_stranded,
     without_expired_holders,
 )
@@ -108,6 +109,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    KeepFailures,
     KeepStranded,
     SteerRevocation,
 )
@@ -573,6 +575,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     EndRevocation: end_revocation,
     DismissProcesses: dismiss_processes,
     EndExcusals: end_excusals,
+    KeepFailures: keep_failures,
     KeepStranded: keep_stranded,
     IssueLeaves: issue_leaves,
     IssueHeldLeaves: issue_leaves,

@@ -1,4 +1,4 @@
-"""``apply`` for dismissed and stranded holders. Both end with their leaves."""
+"""``apply`` for dismissed, stranded and failing holders. All entries end with their leaves."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.machine.restore_inputs import RestoreInputs
-from caserver.server.state.stored.holders import Dismissal
+from caserver.server.state.stored.holders import Dismissal, LastFailure
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Result
-from caserver.server.state.stored.revocation_commands import DismissProcesses, EndExcusals, KeepStranded
+from caserver.server.state.stored.revocation_commands import DismissProcesses, EndExcusals, KeepFailures, KeepStranded
 
 
 def dismiss_processes(state: CAState, command: DismissProcesses) -> tuple[CAState, Result]:
@@ -52,13 +52,32 @@ def keep_stranded(state: CAState, command: KeepStranded) -> tuple[CAState, Resul
     )
 
 
+def keep_failures(state: CAState, command: KeepFailures) -> tuple[CAState, Result]:
+    """Store and remove failures."""
+    with (state.failures or Map()).mutate() as failures:
+        for key, failure in command.changes:
+            if failure is None:
+                failures.pop(key, None)
+            else:
+                failures[key] = failure
+        kept = failures.finish()
+    index = state.next_index
+    return replace(state, index=index, failures=kept or UNSET), Applied(index)
+
+
 def without_expired_holders(state: CAState, now: int) -> CAState:
-    """Return the state without the dismissed and stranded holders whose leaves have expired."""
+    """Return the state without the entries of holders whose leaves have expired."""
     dismissed = Map({name: found for name, found in (state.dismissed or Map()).items() if found.until > now})
     stranded = tuple(leaf for leaf in state.stranded or () if leaf.not_after > now)
-    return replace(state, dismissed=dismissed or UNSET, stranded=stranded or UNSET)
+    failures = Map({key: failure for key, failure in (state.failures or Map()).items() if failure.not_after > now})
+    return replace(state, dismissed=dismissed or UNSET, stranded=stranded or UNSET, failures=failures or UNSET)
 
 
 def restored_dismissals(restore: RestoreInputs) -> Map[str, Dismissal] | UnsetType:
     """Return the dismissals of both states: a restore brings no machine back."""
     return (restore.snapshot.dismissed or Map()).update(restore.cluster.dismissed or Map()) or UNSET
+
+
+def restored_failures(restore: RestoreInputs) -> Map[str, LastFailure] | UnsetType:
+    """Return the failures of both states: a restore repairs no host."""
+    return (restore.snapshot.failures or Map()).update(restore.cluster.failures or Map()) or UNSET

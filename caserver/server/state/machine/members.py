@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from caserver.server.state.machine.federation_apply import restored_federation, restored_sequence
 from caserver.server.state.machine.grants_apply import restored_grants
-from caserver.server.state.machine.holders_apply import restored_dismissals
+from caserver.server.state.machine.holders_apply import restored_dismissals, restored_failures
 from caserver.server.state.machine.inheritance import restored_inheritance
 from caserver.server.state.machine.jwt_apply import restored_issuer, without_jwt_keys
 from caserver.server.state.machine.pending_key import without_pending_key
@@ -200,6 +200,9 @@ MEMBERS: Mapping[str, Member] = {
     "stranded": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "dismissed": Member(
         restore=FromLevel(PRESENCE_LEVEL, restored_dismissals), theft=unchanged, sealed={}, audit=Audit.OMITTED
+    ),
+    "failures": Member(
+        restore=FromLevel(PRESENCE_LEVEL, restored_failures), theft=unchanged, sealed={}, audit=Audit.OMITTED
     ),
     "revocation": Member(restore=restored_revocation, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     # The decisions of operators about callers, services and partners.

@@ -1,4 +1,4 @@
-"""The decisions about holders that outlast all servers. Level 5; ``holders.holding`` has the IDs of processes."""
+"""The facts and decisions about holders that outlast all servers. Level 5; ``holders.holding`` has the IDs of processes."""
 
 from __future__ import annotations
 
@@ -32,6 +32,18 @@ class StrandedLeaf(Value, frozen=True, array_like=True, gc=False):
     root_id: str
     index: int
     seen_at: int
+    not_after: int
+
+
+class LastFailure(Value, frozen=True, array_like=True, gc=False):
+    """A failure that an agent has reported on one service. The members are those of ``holders.reported.Reported``."""
+
+    service: str
+    holder: str
+    reporter: str
+    obstacle: str
+    is_last: bool
+    at: float
     not_after: int
 
 

@@ -15,7 +15,7 @@ from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.custody import Custody, Keeper
 from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.federation import BundleSequence, Federation
-from caserver.server.state.stored.holders import Course, Dismissal, StrandedLeaf
+from caserver.server.state.stored.holders import Course, Dismissal, LastFailure, StrandedLeaf
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 from caserver.server.state.stored.login import Bar, Claim, Principal
@@ -390,6 +390,7 @@ class CAState(Value, frozen=True):
     trial: str | UnsetType = UNSET  # ID of the trial of ML-DSA chains that holders are asked to make
     dismissed: Map[str, Dismissal] | UnsetType = UNSET  # by process
     stranded: tuple[StrandedLeaf, ...] | UnsetType = UNSET
+    failures: Map[str, LastFailure] | UnsetType = UNSET  # by process and service
 
     @property
     def level(self) -> int:

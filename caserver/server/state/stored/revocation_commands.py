@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from caserver.server.state.stored.command import BaseCommand
-from caserver.server.state.stored.holders import Excusal, Steering, StrandedLeaf
+from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import Index, RootID, Stolen
 
@@ -78,5 +78,14 @@ class KeepStranded(BaseCommand, frozen=True):
     leaves: tuple[StrandedLeaf, ...]
 
 
+class KeepFailures(BaseCommand, frozen=True):
+    """Remember the failures of agents, and forget those that have ended."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    at: int
+    changes: tuple[tuple[str, LastFailure | None], ...]  # entries of ``CAState.failures``; None removes one
+
+
 RevocationCommand = BeginRevocation | BeginSteeredRevocation | SteerRevocation | EndRevocation
-HolderCommand = DismissProcesses | EndExcusals | KeepStranded
+HolderCommand = DismissProcesses | EndExcusals | KeepStranded | KeepFailures

@@ -160,6 +160,7 @@ def test_the_audit_trail_shows_every_decision():
         "inheritance",  # only a restore decides it
         *("requests", "restoring", "trial"),  # work in progress
         "stranded",  # it follows from a withdrawal
+        "failures",  # agents report them
         *(
             "ledger",
             "cleanups",

@@ -1,0 +1,111 @@
+"""Stores the facts about holders that must outlast the memory of all servers: failures, and calls that end an excusal.
+
+The leader reads each new record once. Those of healthy holders cause no census and no log entry.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import suppress
+
+from caserver.common.awaiting import first
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.errors import CaserverError
+from caserver.server.holders.census import TakeCensus
+from caserver.server.holders.excusals import Excused, excusals_of, outdated
+from caserver.server.holders.failures import failure_changes
+from caserver.server.holders.records import Records
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.log import Log, commit, in_parts
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.revocation_commands import EndExcusals, KeepFailures
+
+_PAUSE = 0.5  # seconds between two looks
+_PAUSE_MAX = 10.0
+_HOLDERS_PER_SECOND = 2000  # of a census; it sets the pause after one
+
+
+class _Keeper(ABC):
+    """Follows the records of this server."""
+
+    def __init__(self, log: Log, records: Records, clock: Clock) -> None:
+        self._log = log
+        self._records = records
+        self._clock = clock
+        self._read = 0  # number of the last record whose facts are stored
+        self._read_for: object = None
+        self._pause = _PAUSE
+
+    async def run(self) -> None:
+        """Call ``look`` after each new record or occasion, until cancelled."""
+        while True:
+            await self._news()
+            with suppress(CaserverError):  # the next look tries again
+                await self.look()
+            await self._clock.sleep(self._pause)
+
+    async def look(self) -> None:
+        """Store the facts in the records that have arrived since the last look."""
+        number = self._records.number
+        occasion = self._occasion(self._log.state, self._log.leadership)
+        if occasion is not None:
+            await self._store(self._read if occasion == self._read_for else 0)
+        self._read = number
+        self._read_for = occasion
+
+    async def _news(self) -> None:
+        records = [] if self._read_for is None else [self._records.arrival(self._read)]
+        await first(self._log.changed(self._occasion, self._read_for), *records)
+
+    @staticmethod
+    @abstractmethod
+    def _occasion(state: CAState, leadership: Leadership) -> object:
+        """Select a value after whose change all records must be read again; None while there is nothing to store."""
+
+    @abstractmethod
+    async def _store(self, after: int) -> None:
+        """Store the facts in the records above a number."""
+
+
+class FailureKeeper(_Keeper):
+    """Keeps the last failure of each agent in the state, until the agent reports something else."""
+
+    @staticmethod
+    def _occasion(state: CAState, leadership: Leadership) -> object:
+        return (leadership.term, state.restored_index) if state.level >= KeepFailures.level else None
+
+    async def _store(self, after: int) -> None:
+        reports = self._records.reports_after(after)
+        contacts = self._records.contacts_after(after)
+        if not (reports or contacts):
+            return
+        now = self._clock.now().timestamp()
+        for part in in_parts(failure_changes(self._log.state.failures or {}, reports, contacts, now).items()):
+            await commit(self._log, KeepFailures(int(now), part))
+
+
+class ExcusalKeeper(_Keeper):
+    """Removes the skips and dismissals of processes that have called again from the state."""
+
+    def __init__(self, log: Log, records: Records, clock: Clock, census: TakeCensus) -> None:
+        super().__init__(log, records, clock)
+        self._census = census
+        self._excused = Excused()
+
+    @staticmethod
+    def _occasion(state: CAState, leadership: Leadership) -> object:
+        excusals = excusals_of(state)
+        return (leadership.term, state.restored_index, excusals) if any(excusals) else None
+
+    async def _store(self, after: int) -> None:
+        self._pause = _PAUSE
+        if after and not self._excused.may_have_sent(
+            [*self._records.after(after), *self._records.contacts_after(after)]
+        ):
+            return
+        state = self._log.state
+        census = await self._census(state, always=True)
+        self._pause = min(max(_PAUSE, len(census.holdings) / _HOLDERS_PER_SECOND), _PAUSE_MAX)
+        self._excused = Excused.of(state, census)
+        if (excusal := outdated(state, census)).ids:
+            await commit(self._log, EndExcusals(epoch_seconds(self._clock), excusal))

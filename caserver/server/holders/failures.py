@@ -1,0 +1,90 @@
+"""Decides which reported failures the state keeps. Pure functions.
+
+An agent that fails and then stops cannot report again. Without these entries, a restart of all servers would turn it into
+a holder that is merely away, and ``-skip-away`` would cut off its program.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.holding import process_id
+from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.receipt_eviction import above_share
+from caserver.server.holders.reported import Note, Reported, note_of
+from caserver.server.state.stored.holders import LastFailure
+from caserver.server.state.stored.model import CAState
+
+FAILURES_MAX = 10_000  # in the state; owners share the places equally
+
+
+def later_failure(state: CAState, report: Reported) -> str:
+    """Return the obstacle of a stored failure that has followed this report; empty if there is none."""
+    failure = state.failures and state.failures.get(_key(report))
+    return failure.obstacle if failure and report.at < failure.at else ""
+
+
+def failure_changes(
+    stored: Mapping[str, LastFailure], reports: Iterable[Reported], contacts: Iterable[Attendance], now: float
+) -> dict[str, LastFailure | None]:
+    """Return the entries that new records change; None removes one. A repeated failure changes nothing."""
+    wanted = dict(stored.items())
+    for report in sorted(reports, key=attrgetter("at")):
+        failure = _failure_in(report, now)
+        if not (failure or wanted):
+            continue
+        key = _key(report)
+        known = wanted.get(key)
+        if known and report.at < known.at <= now:  # a time in the future comes from a wrong clock
+            continue
+        if failure is None:
+            wanted.pop(key, None)
+        elif known is None or replace(known, at=failure.at) != failure:
+            wanted[key] = failure
+    for key in {*_unlisted(wanted, contacts), *_surplus(wanted)}:
+        del wanted[key]
+    return {key: wanted.get(key) for key in sorted({*stored, *wanted}) if wanted.get(key) != stored.get(key)}
+
+
+def _key(report: Reported) -> str:
+    """The key is stored, so never change it."""
+    return f"{process_id(*_process(report))} {report.service}"
+
+
+def _process(record: Reported | LastFailure | Attendance) -> tuple[Holder, str]:
+    return read_holder(record.holder).at_any_address, record.reporter
+
+
+def _failure_in(report: Reported, now: float) -> LastFailure | None:
+    """Return the failure of a program that has a valid leaf, and may outlast its agent."""
+    has_leaf = report.not_after > now and note_of(report) != Note.NO_LEAF
+    if report.obstacle not in FAILURES or report.is_void or report.is_transient or not has_leaf:
+        return None
+    return LastFailure(
+        report.service, report.holder, report.reporter, report.obstacle, report.is_last, report.at, report.not_after
+    )
+
+
+def _unlisted(failures: Mapping[str, LastFailure], contacts: Iterable[Attendance]) -> Iterator[str]:
+    """Yield the keys of services that their agents have dropped. A single run may share its name with such an agent."""
+    lists = {_process(record): record for record in sorted(contacts, key=attrgetter("listed_at"))} if failures else {}
+    for key, failure in failures.items() if lists else ():
+        listing = lists.get(_process(failure))
+        if listing and failure.at < listing.listed_at and not (failure.is_last or failure.service in listing.services):
+            yield key
+
+
+def _surplus(failures: Mapping[str, LastFailure]) -> list[str]:
+    """Return the keys above the limit. The oldest entries stay, so that repeated reports do not displace each other."""
+    if len(failures) <= FAILURES_MAX:
+        return []
+    owners = defaultdict[Holder, list[str]](list)
+    for key in sorted(failures, key=lambda key: failures[key].at):
+        owners[read_holder(failures[key].holder).owner].append(key)
+    return above_share([*reversed(owners.values())], FAILURES_MAX)  # the last groups get the places that remain

@@ -1,0 +1,134 @@
+"""``-skip-away`` skips no holder whose last report was a failure, also after a restart of all servers."""
+
+import pytest
+import pytest_asyncio
+
+from tests.contract.acl_world import put
+from tests.contract.revoking import REPORT, Holder, read
+from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with led_fleet() as found:
+        await found.checked("shop-1", "shop")
+        await found.checked("db-1", "db")
+        yield found
+
+
+@pytest_asyncio.fixture
+async def web(fleet):
+    """An agent that has reported a failure, and has stopped."""
+    agent = await fleet.checked("web-1")
+    agent.obstacle = "CommandFailed"
+    await agent.report()
+    await fleet.stop(agent)
+    return agent
+
+
+async def restart(fleet):
+    await fleet.pass_time(1)
+    fleet.restart_servers()
+    await fleet.survey()
+    await fleet.pass_time(QUIET)
+
+
+async def unskipped(fleet):
+    """Return the last failure of each holder that blocks in spite of ``-skip-away``."""
+    plan = await fleet.finish("plan", "skip-away", host="shop-1")
+    return [holder["LastFailure"] for holder in plan["Blockers"]["Named"]]
+
+
+async def order_without_reporting(agent):
+    read(await Holder(agent.world, agent.service, agent.token).renew())
+
+
+@pytest.mark.parametrize("way", ["repair", "dismissal"])
+async def test_a_revocation_waits_for_a_holder_that_has_failed_before_the_restart(fleet, web, way):
+    await restart(fleet)
+
+    await fleet.finish("skip-away", host="shop-1")
+
+    assert await fleet.run_for(200, step=10) is None
+    assert names((await fleet.status())["Blockers"]) == [("host web-1", "Away")]
+    if way == "repair":
+        web.obstacle = ""
+        web.is_running = True
+    else:
+        read(await fleet.dismiss(name="web-1"))
+    assert await fleet.run_for(100) is not None
+
+
+@pytest.mark.parametrize(("obstacle", "kept"), [("", []), ("Loading", []), ("WriteFailed", ["WriteFailed"])])
+async def test_only_the_last_report_counts(fleet, web, obstacle, kept):
+    await web.report(Obstacle=obstacle)
+
+    await restart(fleet)
+
+    assert await unskipped(fleet) == kept
+
+
+async def test_a_repeated_failure_and_a_healthy_report_cause_no_log_entry(fleet, web):
+    index = fleet.state.index
+
+    web.is_running = True
+    for _ in range(3):
+        await fleet.pass_time(1)
+
+    assert fleet.state.index == index
+
+
+async def test_the_failure_follows_an_agent_that_changes_its_name(fleet, web):
+    await web.rename("1")
+
+    await restart(fleet)
+
+    assert (await unskipped(fleet), len(fleet.state.failures)) == (["CommandFailed"], 1)
+
+
+@pytest.mark.parametrize(("is_single_run", "kept"), [(False, []), (True, ["CommandFailed"])])
+async def test_an_agent_that_drops_the_service_ends_only_its_own_failure(fleet, web, is_single_run, kept):
+    await web.report(is_last=is_single_run)
+    await put(fleet.world, REPORT, {"Reporter": web.reporter, "Services": [], "Configured": []}, web.token)
+
+    await restart(fleet)
+
+    assert await unskipped(fleet) == kept
+
+
+async def test_a_service_that_was_refused_does_not_count_as_removed(fleet, web):
+    read(await put(fleet.world, f"/v1/acl/host/{web.id}", {"Services": ["other"]}))
+    await web.report(Obstacle="NoLeaf")
+
+    await restart(fleet)
+
+    assert await unskipped(fleet) == ["NoLeaf"]
+
+
+async def test_a_client_that_cannot_report_takes_over_only_from_a_silent_agent(fleet, web):
+    await order_without_reporting(web)
+    await restart(fleet)
+    assert await unskipped(fleet) == ["CommandFailed"]
+
+    await order_without_reporting(web)
+
+    assert await unskipped(fleet) == []
+
+
+async def test_a_revoked_host_leaves_no_trace_by_its_failure(fleet, web):
+    await fleet.finish(host="web-1")
+    assert await fleet.run_for(100) is not None
+    before = await fleet.status()
+
+    await restart(fleet)
+
+    assert (await fleet.status())["Warnings"] == before["Warnings"]
+
+
+async def test_a_failure_ends_with_the_leaf(fleet, web):
+    assert fleet.state.failures
+
+    fleet.world.clock.jump(73 * 3600)
+    await fleet.world.clock.advance(3600)
+
+    assert not fleet.state.failures
