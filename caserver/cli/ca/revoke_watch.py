@@ -68,10 +68,20 @@ class Watch:
                 wait.note(report, is_patient=True)
             else:
                 wait = self._wait_for(report)
-        if _goes_on(report) and report["Undelivered"] and is_withdrawn(report):
+        if _goes_on(report):
+            report = self._give_up(report)
+        return {**report, "Unknown": report["Unknown"] or self._unknown, "Warnings": self._narrator.warnings}
+
+    def _give_up(self, report: Report) -> Report:
+        """Tell the leader that the command ends, and may be repeated. Return the last report."""
+        if report["Undelivered"] and is_withdrawn(report):
             # The operator is about to see the request for a new file, so the next -delivered is no repetition.
             persistently(partial(self._send, finishing({}, None)), self._pause, _GOES_ON)
-        return {**report, "Unknown": report["Unknown"] or self._unknown, "Warnings": self._narrator.warnings}
+        last = persistently(partial(self._send, {"blocked": "true"}), self._pause, _GOES_ON)
+        if last["RootIDs"]:
+            return report
+        self._note(report, last)
+        return last
 
     def _look(self) -> Report:
         if not self._force:

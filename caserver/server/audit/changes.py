@@ -94,6 +94,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    ExpectRepetition,
     KeepFailures,
     KeepStranded,
     SteerRevocation,
@@ -112,6 +113,7 @@ ROUTINE = (
     RestoreAbort,
     RaiseSequence,
     EndExcusals,
+    ExpectRepetition,
     KeepFailures,
     KeepStranded,
 )

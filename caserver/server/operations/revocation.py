@@ -17,6 +17,7 @@ class Orders(Value, frozen=True):
     hold: bool = False
     settle: float | None = None  # seconds; None: as before
     skip_away: bool = False
+    is_blocked: bool = False  # in place of all orders: the caller gives up, and may repeat its first request
 
 
 class Cause(StrEnum):

@@ -95,6 +95,12 @@ def test_a_blocked_command_names_each_blocker_once_and_gives_up():
     assert (watched.text.count("host off"), watched.text.count("host typo")) == (1, 1)
 
 
+def test_a_command_succeeds_if_the_end_comes_while_it_gives_up():
+    watched = Watched(OPEN | {"Undelivered": ["b.example"]}, DONE)
+
+    assert (watched.sent[-1], watched.report["RootIDs"]) == ({"blocked": "true"}, [])
+
+
 def test_a_named_wait_is_never_a_stall():
     waiting = OPEN | {"Waits": [{"Cause": "Settle", "Seconds": 600, "Text": "programs load their files"}]}
     watched = Watched(*[waiting] * 600, DONE)
@@ -195,4 +201,4 @@ def test_the_leader_learns_that_the_operator_was_asked_for_the_last_file():
     partner = holder("eu", "PartnerFile")
     waiting = OPEN | {"Step": "withdraw", "Undelivered": ["eu"], "Behind": [partner], "HoldersBehind": 1}
 
-    assert Watched(waiting).sent[1:] == [{"finish": "true"}]
+    assert Watched(waiting).sent[1:] == [{"finish": "true"}, {"blocked": "true"}]

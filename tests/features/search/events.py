@@ -37,7 +37,8 @@ def _require(condition):
 async def _begin(world, query):
     """Name what was stolen. If that only repeats the latest revocation, the request continues it."""
     before = world.state.revocation
-    settle = world.orders.settle if is_unfinished(world.state) else 0
+    was_unfinished = is_unfinished(world.state)
+    settle = world.orders.settle if was_unfinished else 0
     answer = await world.cluster.put(f"{CA}/revoke?{query}")
     after = world.state.revocation
     if not before or (before.stolen, before.root_ids) != (after.stolen, after.root_ids):
@@ -47,6 +48,8 @@ async def _begin(world, query):
             holder.is_skipped = False
     elif "finish" in query:
         world.orders = replace(world.orders, is_held=False)
+    if not (answer["RootIDs"] or was_unfinished or any("nothing new" in text for text in answer["Warnings"])):
+        world.promises = replace(world.promises, revoked=world.loot)
     return answer
 
 
@@ -73,6 +76,11 @@ async def _skip_away(world, request):
 async def _step_by_hand(world, options=""):
     _require(is_unfinished(world.state))
     return await world.cluster.put(f"{CA}/revoke?step=withdraw&{options}")
+
+
+async def _give_up(world):
+    _require(is_unfinished(world.state))
+    return await world.cluster.put(f"{CA}/revoke?blocked")
 
 
 async def _force(world):
@@ -200,6 +208,7 @@ EVENTS = {
     "-skip-away": Event(partial(_skip_away, request=_steer), may_step=True),
     "-hold": Event(partial(_steer, query="hold", is_held=True), may_step=True),
     "-settle=1h": Event(partial(_steer, query="finish&settle=1h", settle=HOUR), may_step=True),
+    "command gives up": Event(_give_up, may_step=True),
     "-force": Event(_force, may_step=True, is_forced=True),
     # The requests of release 0.4.0.
     "revoke by hand": Event(partial(_revoke_host, options=""), may_step=True),

@@ -78,6 +78,12 @@ SITUATIONS = {
         quick=3,
         slow=7,
     ),
+    "repetitions": Situation.of(
+        "revoke -service, leader looks, leader looks, command gives up",
+        "leader looks, command gives up, revoke -service, revoke -all, -hold, backup, restore, servers restart",
+        quick=2,
+        slow=4,
+    ),
     "cert": Situation.of(
         "cert, revoke",
         "cert, leader looks, -skip-away, -force, dismiss laptop, dismiss unknown holders, servers restart",

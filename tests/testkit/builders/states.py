@@ -71,6 +71,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    ExpectRepetition,
     KeepFailures,
     KeepStranded,
     SteerRevocation,
@@ -283,6 +284,7 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
         BeginSteeredRevocation, request_ids, instants, indexes, st.just(Stolen("all")), tuples(root_ids), steerings
     ),
     st.builds(KeepFailures, instants, tuples(st.tuples(texts, st.none() | last_failures))),
+    st.builds(ExpectRepetition, request_ids, instants, st.booleans()),
     st.builds(EndExcusals, instants, excusals),
     st.builds(SteerRevocation, request_ids, instants, steerings),
     st.builds(DismissProcesses, request_ids, instants, texts, excusals, instants),

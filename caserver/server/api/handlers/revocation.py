@@ -160,6 +160,7 @@ async def revoke(node: NodeView, call: Call) -> Reply:
         "hold",
         "settle",
         "skip-away",
+        "blocked",
     )
     step = options.flags.get("step", RevocationStep.ROTATE)
     if step not in tuple(RevocationStep):
@@ -187,12 +188,14 @@ async def get_revocation(node: NodeView, call: Call) -> Reply:
 def _orders(node: NodeView, call: Call) -> Orders | UnsetType:
     options = call.options
     settle = options.seconds("settle") if "settle" in options.flags else None
-    orders = Orders(options.flag("hold"), settle, options.flag("skip-away"))
+    orders = Orders(options.flag("hold"), settle, options.flag("skip-away"), options.flag("blocked"))
+    if orders.is_blocked:
+        options.only("blocked")
     if settle is not None and not (options.flags["settle"] and 0 <= settle <= SETTLE_MAX):
         raise InvalidQuery(f'Invalid settle value "{options.flags["settle"][:64]}"; use a duration from 0s to 1h')
     if orders.hold and (options.flag("finish") or "step" in options.flags):
         raise InvalidQuery("?hold takes no step, so leave out ?finish and ?step")
-    if orders.hold or options.flag("finish"):
+    if orders.hold or orders.is_blocked or options.flag("finish"):
         require_level(node.log.state, node.log.leadership, PRESENCE_LEVEL, "a revocation that the leader finishes")
         return orders
     if orders != Orders():

@@ -238,6 +238,7 @@ ROUTES: tuple[Route, ...] = (
         Parameter("hold", "Lets the leader take no further step.", _Flag),
         Parameter("settle", "With finish: the least time that programs get to load each step.", Duration),
         Parameter("skip-away", "With finish: does not wait for the holders that are away now.", _Flag),
+        Parameter("blocked", "Alone: you stop watching, and a repetition of your request only gets the result.", _Flag),
         _PLAN,
     ),
     _report("/v1/connect/ca/revocation", revocation.get_revocation, revocation.RevocationStatus),

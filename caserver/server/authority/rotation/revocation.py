@@ -41,6 +41,7 @@ from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import keep_stranded
+from caserver.server.authority.rotation.repetitions import expectation, repetition_warnings
 from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
 from caserver.server.authority.rotation.rotation import Rotation
@@ -69,7 +70,12 @@ from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
 from caserver.server.state.stored.holders import Excusal, Steering
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.stored.results import Refused
-from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, KeepStranded, SteerRevocation
+from caserver.server.state.stored.revocation_commands import (
+    BeginSteeredRevocation,
+    ExpectRepetition,
+    KeepStranded,
+    SteerRevocation,
+)
 from caserver.server.state.views.partner_views import unconfirmed_rotation
 
 _SHOWN_MAX = 64  # characters of an unknown name
@@ -88,6 +94,7 @@ _ALLOWED = {  # by the last step of a request
 }
 
 Step = RotateRoot | DistrustRoot | ShortenChains | WithdrawRoot
+_Decision = BeginRevocation | SteerRevocation | ExpectRepetition
 TakeStep = Callable[[Write, Step], Awaitable[Plan]]
 
 _log = structlog.get_logger("caserver.authority.revocation")
@@ -178,7 +185,7 @@ class Revocations:
         return await write.each_time(decide, turn=self._turn, prepare=prepare)
 
     async def _prepare(self, request: Revoke) -> None:
-        if request.orders and request.orders.hold and not request.stolen:
+        if request.orders and (request.orders.hold or request.orders.is_blocked) and not request.stolen:
             return
         # The time decides which leaves are live. Not Unavailable: a caller would retry until the guard accepts the jump.
         if fault := self._guard.fault():
@@ -207,6 +214,8 @@ class Revocations:
         steps, warnings = _first_steps(before, stolen) if command else [], plans.other_ways(before, stolen)
         if command is None and is_unfinished(before) and not is_repeated:
             warnings.insert(0, plans.REPEATED)
+        elif command is None:
+            warnings[:0] = repetition_warnings(before, write.record_in(before))
         return replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
 
     def _beginning(
@@ -231,11 +240,13 @@ class Revocations:
 
     async def _with_orders(
         self, attempt: Attempt, request: Revoke, beginning: BeginRevocation | None
-    ) -> BeginRevocation | SteerRevocation | None:
+    ) -> _Decision | None:
         """Return one command with the beginning and the orders, so that a lost leader cannot separate them."""
         state = attempt.state
-        if not (request.orders and (beginning or is_unfinished(state))):
-            return beginning
+        is_blocked = bool(request.orders and request.orders.is_blocked)
+        if is_blocked or not (request.orders and (beginning or is_unfinished(state))):
+            now = epoch_seconds(self._clock)
+            return beginning or expectation(state, attempt.caller.request_id, now, is_blocked=is_blocked)
         skip = Excusal()
         if request.orders.skip_away:
             after = apply(state, beginning)[0] if beginning else state
@@ -266,7 +277,7 @@ class Revocations:
     async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
         """Take the steps up to that of the request, as far as the holders allow."""
         before = attempt.state
-        may_step = not is_held(self._log.state)
+        may_step = not (is_held(self._log.state) or (request.orders and request.orders.is_blocked))
         if not may_step and request.step is not RevocationStep.ROTATE:
             raise Conflict(_ON_HOLD)
         steps = list[str]()
@@ -339,8 +350,8 @@ class Revocations:
         return plan
 
 
-async def _store(attempt: Attempt, command: BeginRevocation | SteerRevocation | None) -> None:
-    if isinstance(command, SteerRevocation):
+async def _store(attempt: Attempt, command: _Decision | None) -> None:
+    if isinstance(command, SteerRevocation | ExpectRepetition):
         await attempt.commit_once(command)
     elif command is not None:
         if isinstance(result := await attempt.submit(command), Refused):

@@ -10,6 +10,7 @@ from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.granted_names import is_address
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
+from caserver.server.authority.rotation.repetitions import expects_repetition
 from caserver.server.authority.rotation.revocation_progress import Verdict
 from caserver.server.holders.census import AFTER_RESTORE, Census
 from caserver.server.holders.findings import FullFinding
@@ -67,7 +68,7 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
         # A new bar needs a new root, because the thief may have logged in since an earlier revocation.
         barring = new_bar(state, former or _known(state, wanted, now))
         return barring or newly_stolen(state, Stolen("token", wanted.id), now)
-    if former and is_unfinished(state):
+    if former and (is_unfinished(state) or expects_repetition(state, now)):
         return None
     covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
     try:

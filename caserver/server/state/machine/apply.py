@@ -22,7 +22,6 @@ from msgspec.structs import asdict, replace
 from caserver.server.state.machine.acl_apply import apply_acl, without_expired
 from caserver.server.state.machine.device_keys import with_released_keys
 from caserver.server.state.machine.edits import with_edits
-from caserver.server.state.machine.expiry import kept_until, may_prune
 from caserver.server.state.machine.federation_apply import (
     apply_partner,
     partners_of,
@@ -47,10 +46,27 @@ from caserver.server.state.machine.inheritance import inheritance_of, next_epoch
 from caserver.server.state.machine.jwt_apply import add_jwt_keys, set_jwt_settings
 from caserver.server.state.machine.ledger import expired, hour_is_over, record, with_serials, without, without_roots
 from caserver.server.state.machine.pending_key import pending_after
+from caserver.server.state.machine.refusals import (
+    is_valid,
+    refuse_busy,
+    refuse_completion,
+    refuse_other_change,
+    refuse_prune,
+    refuse_renewal,
+    refuse_write,
+    stale_epoch,
+)
 from caserver.server.state.machine.removals import bar_roots, readmit_roots, remember_chain
 from caserver.server.state.machine.request_ids import recent, refuse_duplicate, with_request
 from caserver.server.state.machine.restore_apply import apply_restore
-from caserver.server.state.machine.revocation import after_return, begin_revocation, end_revocation, steer_revocation
+from caserver.server.state.machine.revocation import (
+    after_return,
+    begin_revocation,
+    end_revocation,
+    expect_repetition,
+    steer_revocation,
+    with_expectation,
+)
 from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
 from caserver.server.state.machine.theft import Theft
 from caserver.server.state.machine.trial_apply import set_trial
@@ -109,6 +125,7 @@ from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
     EndExcusals,
+    ExpectRepetition,
     KeepFailures,
     KeepStranded,
     SteerRevocation,
@@ -158,7 +175,7 @@ def initialize(state: CAState, command: Initialize) -> Step:
 
 def begin_change(state: CAState, command: BeginChange) -> Step:
     """Announce a rotation or renewal. The present leader or a later one completes or aborts it."""
-    refusal = _refuse_write(state, command.request_id, command.expect_index, command.expect_epoch)
+    refusal = refuse_write(state, command.request_id, command.expect_index, command.expect_epoch)
     if refusal is not None:
         return state, refusal
     if command.renew and state.active_root is None:
@@ -186,7 +203,7 @@ def begin_change(state: CAState, command: BeginChange) -> Step:
 def activate_root(state: CAState, command: ActivateRoot) -> Step:
     """Complete a rotation: everything that it changes becomes visible at once."""
     change, configuration = state.change, state.configuration
-    refusal = refuse_duplicate(state, command.request_id) or _refuse_completion(state, command)
+    refusal = refuse_duplicate(state, command.request_id) or refuse_completion(state, command)
     if refusal is not None or change is None or configuration is None:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
@@ -210,7 +227,7 @@ def activate_root(state: CAState, command: ActivateRoot) -> Step:
 
 def set_configuration(state: CAState, command: SetConfiguration) -> Step:
     """Store a configuration that keeps the roots. Other DNS names begin a new epoch, in which all leaves are reissued."""
-    refusal = _refuse_write(state, command.request_id, command.expect_index, command.expect_epoch)
+    refusal = refuse_write(state, command.request_id, command.expect_index, command.expect_epoch)
     if refusal is not None or state.configuration is None:
         return state, refusal or Refused(Reason.NOT_INITIALIZED)
     index = state.next_index
@@ -232,7 +249,7 @@ def set_configuration(state: CAState, command: SetConfiguration) -> Step:
 def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
     """Complete a renewal. The new epoch stops signing under the former issuing certificate."""
     change, configuration = state.change, state.configuration
-    refusal = refuse_duplicate(state, command.request_id) or _refuse_renewal(state, command)
+    refusal = refuse_duplicate(state, command.request_id) or refuse_renewal(state, command)
     root = state.root(command.root_id)
     if refusal is not None or change is None or configuration is None or root is None:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
@@ -269,7 +286,7 @@ def set_intermediate(state: CAState, command: SetIntermediate) -> Step:
 def abort_change(state: CAState, command: AbortChange) -> Step:
     """Give up the change in progress, keep the reason, and schedule the cleanup of its leftovers."""
     change = state.change
-    refusal = refuse_duplicate(state, command.request_id) or _refuse_other_change(state, command.request_id)
+    refusal = refuse_duplicate(state, command.request_id) or refuse_other_change(state, command.request_id)
     if refusal is not None or change is None:
         return state, refusal or Refused(Reason.NO_SUCH_CHANGE)
     index = state.next_index
@@ -303,7 +320,7 @@ def end_cleanup(state: CAState, command: EndCleanup) -> Step:
 def prune_roots(state: CAState, command: PruneRoots) -> Step:
     """Remove roots with their keys and their leaves."""
     withdrawn = refuse_duplicate(state, command.request_id) if command.request_id else None
-    refusal = withdrawn or _refuse_busy(state, command.expect_epoch) or _refuse_prune(state, command)
+    refusal = withdrawn or refuse_busy(state, command.expect_epoch) or refuse_prune(state, command)
     if refusal is not None:
         return state, refusal
     index = state.next_index
@@ -330,12 +347,12 @@ def issue_leaves(state: CAState, command: IssueLeaves) -> Step:
     if active is None:
         return state, Refused(Reason.NO_SUCH_ROOT, "no root is active")
     if command.ca_epoch != state.ca_epoch:
-        return state, _stale_epoch(state, command.ca_epoch)
+        return state, stale_epoch(state, command.ca_epoch)
     if command.batch.root_id != active.id:
         return state, Refused(Reason.ROOT_NOT_ACTIVE, f"{command.batch.root_id} is not active, {active.id} is")
     batch = command.batch
     holders = command.holders if isinstance(command, IssueHeldLeaves) else None
-    if not _is_valid(batch, active) or (holders is not None and len(holders) != len(batch.services)):
+    if not is_valid(batch, active) or (holders is not None and len(holders) != len(batch.services)):
         return state, Refused(Reason.INVALID, "a leaf has no service or serial number, or expires after its root")
     index = state.next_index
     recorded = LeafBatch(
@@ -395,98 +412,9 @@ def reseal(state: CAState, command: Reseal) -> Step:
     if missing or not command.values:
         return state, Refused(Reason.STALE_INDEX, f"there is no sealed value {', '.join(missing)}".rstrip())
     index = state.next_index
-    return replace(with_sealed_values(state, dict(command.values)), index=index), Applied(index)
-
-
-# Refusals -------------------------------------------------------------------------------------------------------------
-
-
-def _refuse_busy(state: CAState, expect_epoch: int) -> Refused | None:
-    if state.change is not None:
-        return Refused(Reason.CHANGE_IN_PROGRESS, f"request {state.change.request_id} is in progress")
-    return None if expect_epoch == state.ca_epoch else _stale_epoch(state, expect_epoch)
-
-
-def _refuse_write(state: CAState, request_id: str, expect_index: Index, expect_epoch: int) -> Refused | None:
-    """Refuse a write that was decided on another configuration, or during a change."""
-    if state.configuration is None:
-        return Refused(Reason.NOT_INITIALIZED)
-    refusal = refuse_duplicate(state, request_id) or _refuse_busy(state, expect_epoch)
-    if refusal is not None:
-        return refusal
-    if expect_index != state.configuration.modify_index:
-        detail = f"decided on {expect_index}, the configuration is at {state.configuration.modify_index}"
-        return Refused(Reason.STALE_INDEX, detail)
-    return None
-
-
-def _refuse_other_change(state: CAState, request_id: str) -> Refused | None:
-    if state.change is None:
-        return Refused(Reason.NO_SUCH_CHANGE, "no change is in progress")
-    if state.change.request_id != request_id:
-        return Refused(Reason.NO_SUCH_CHANGE, f"request {state.change.request_id} is in progress")
-    return None
-
-
-def _refuse_completion(state: CAState, command: ActivateRoot) -> Refused | None:
-    refusal = _refuse_announced(state, command.request_id, command.expect_epoch, renew=False)
-    if refusal is not None:
-        return refusal
-    root = command.root
-    if not (root.id and root.pem and root.not_before < root.not_after):
-        return Refused(Reason.INVALID, "the new root has no id, no certificate or no lifetime")
-    return None
-
-
-def _refuse_renewal(state: CAState, command: SetIntermediate) -> Refused | None:
-    refusal = _refuse_announced(state, command.request_id, command.expect_epoch, renew=True)
-    if refusal is not None:
-        return refusal
-    root = state.root(command.root_id)
-    if root is None:
-        return Refused(Reason.NO_SUCH_ROOT, f"{command.root_id} is not listed")
-    return None if root.active else Refused(Reason.ROOT_NOT_ACTIVE, f"{command.root_id} was rotated out")
-
-
-def _refuse_announced(state: CAState, request_id: str, expect_epoch: int, *, renew: bool) -> Refused | None:
-    """Refuse to complete a change that was not announced like this."""
-    refusal = _refuse_other_change(state, request_id)
-    if refusal is not None:
-        return refusal
-    if state.change is not None and state.change.renew != renew:
-        return Refused(Reason.NO_SUCH_CHANGE, f"request {request_id} is a {'rotation' if renew else 'renewal'}")
-    return None if expect_epoch == state.ca_epoch else _stale_epoch(state, expect_epoch)
-
-
-def _refuse_prune(state: CAState, command: PruneRoots) -> Refused | None:
-    if not command.root_ids:
-        return Refused(Reason.INVALID, "no root is named")
-    for root_id in command.root_ids:
-        root = state.root(root_id)
-        if root is None:
-            return Refused(Reason.NO_SUCH_ROOT, f"{root_id} is not listed")
-        if not may_prune(root, command.at) and (root.active or not command.request_id):
-            return Refused(Reason.ROOT_STILL_NEEDED, f"{root_id} is needed {_needed_until(root)}")
-    return None
-
-
-def _needed_until(root: CARoot) -> str:
-    last = kept_until(root)
-    return "as long as it is active" if last is None else f"until {last} (epoch seconds)"
-
-
-def _stale_epoch(state: CAState, decided_on: int) -> Refused:
-    return Refused(Reason.STALE_EPOCH, f"decided on epoch {decided_on}, the CA is at {state.ca_epoch}")
-
-
-def _is_valid(batch: LeafBatch, root: CARoot) -> bool:
-    return bool(
-        batch.services
-        and len(batch.services) == len(batch.serials)
-        and all(batch.services)
-        and all(serial is None or serial > 0 for serial in batch.serials)
-        and batch.not_before < batch.not_after <= root.not_after
-    )
+    # The former secret has opened the new root, too. So the ``revoke -all`` that follows is no repetition.
+    revocation = with_expectation(state.revocation, is_expected=False)
+    return replace(with_sealed_values(state, dict(command.values)), index=index, revocation=revocation), Applied(index)
 
 
 # Parts of the next state ----------------------------------------------------------------------------------------------
@@ -572,6 +500,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     BeginRevocation: begin_revocation,
     BeginSteeredRevocation: begin_revocation,
     SteerRevocation: steer_revocation,
+    ExpectRepetition: expect_repetition,
     EndRevocation: end_revocation,
     DismissProcesses: dismiss_processes,
     EndExcusals: end_excusals,

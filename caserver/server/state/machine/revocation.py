@@ -24,9 +24,10 @@ from caserver.server.state.stored.holders import Course, Steering
 from caserver.server.state.stored.login import Bar
 from caserver.server.state.stored.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
-from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, SteerRevocation
+from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, ExpectRepetition, SteerRevocation
 
 STOLEN_MAX = 100  # identities that an unfinished revocation names
+REPEATED = "repeated"  # in the record of ``ExpectRepetition``
 _WITHDRAWN_MAX = 100  # roots that it keeps of earlier ones
 
 
@@ -87,6 +88,26 @@ def steer_revocation(state: CAState, command: SteerRevocation) -> tuple[CAState,
     ), Applied(index)
 
 
+def expect_repetition(state: CAState, command: ExpectRepetition) -> tuple[CAState, Result]:
+    """Store whether the caller of the latest revocation may repeat its request."""
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    index = state.next_index
+    return replace(
+        state,
+        index=index,
+        revocation=with_expectation(state.revocation, is_expected=command.is_expected),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, REPEATED)),
+    ), Applied(index)
+
+
+def with_expectation(revocation: Revocation | UnsetType, *, is_expected: bool) -> Revocation | UnsetType:
+    """Return a revocation with this value of ``Course.expects_repetition``."""
+    if not (revocation and revocation.course):
+        return revocation
+    return replace(revocation, course=replace(revocation.course, expects_repetition=is_expected))
+
+
 def course_of(state: CAState) -> Course | None:
     """Return the course of the latest revocation; None if its caller takes the steps."""
     return (state.revocation and state.revocation.course) or None
@@ -126,16 +147,16 @@ def restored_revocation(restore: RestoreInputs) -> Revocation | UnsetType:
     """
     revocation = restore.root_source.revocation
     if not (revocation and revocation.course and is_unfinished(restore.root_source)):
-        return revocation
+        return with_expectation(revocation, is_expected=False)
     return replace(revocation, course=Course(is_held=True, settle=revocation.course.settle))
 
 
-def end_revocation(state: CAState, _command: EndRevocation) -> tuple[CAState, Result]:
+def end_revocation(state: CAState, command: EndRevocation) -> tuple[CAState, Result]:
     """Close the latest revocation; refused while one of its roots is in the trust bundle."""
     if not state.revocation or revoked_roots(state):
         return state, Refused(Reason.INVALID, "no revocation has withdrawn all its roots")
     index = state.next_index
-    course = state.revocation.course and replace(state.revocation.course, ended_index=index)
+    course = state.revocation.course and replace(state.revocation.course, ended_index=index, ended_at=command.at)
     return replace(state, index=index, revocation=replace(state.revocation, is_open=False, course=course)), Applied(
         index
     )

@@ -56,6 +56,8 @@ class Course(Value, frozen=True):
     delivered: tuple[str, ...] = ()  # partners that have got a file
     delivered_roots: tuple[str, ...] = ()  # the trust bundle in that file
     ended_index: int = 0  # 0 until the end
+    ended_at: int = 0
+    expects_repetition: bool = False  # its last caller has given up, and has not seen the end
 
 
 class Steering(Value, frozen=True):

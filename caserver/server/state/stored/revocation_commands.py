@@ -48,6 +48,16 @@ class SteerRevocation(BaseCommand, frozen=True):
     steering: Steering
 
 
+class ExpectRepetition(BaseCommand, frozen=True):
+    """Note that the caller of a blocked revocation has given up, or has come back."""
+
+    level: ClassVar[int] = PRESENCE_LEVEL
+
+    request_id: str
+    at: int
+    is_expected: bool
+
+
 class DismissProcesses(BaseCommand, frozen=True):
     """Declare processes of holders gone."""
 
@@ -87,5 +97,5 @@ class KeepFailures(BaseCommand, frozen=True):
     changes: tuple[tuple[str, LastFailure | None], ...]  # entries of ``CAState.failures``; None removes one
 
 
-RevocationCommand = BeginRevocation | BeginSteeredRevocation | SteerRevocation | EndRevocation
+RevocationCommand = BeginRevocation | BeginSteeredRevocation | SteerRevocation | ExpectRepetition | EndRevocation
 HolderCommand = DismissProcesses | EndExcusals | KeepStranded | KeepFailures

@@ -1,0 +1,109 @@
+"""A script repeats a blocked ``revoke`` after the leader has finished. A further theft still gets its own revocation."""
+
+import pytest
+import pytest_asyncio
+
+from caserver.server.authority.rotation.repetitions import EXPECTED_FOR
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.stored.commands import Reseal
+from tests.contract.revoking import REVOKE, read
+from tests.features.holders.commands_test import watch
+from tests.features.revocation.api_test import HEADERS, restore, save
+from tests.testkit.rigs.led_fleet import led_fleet
+
+SERVICE = {"service": "shop"}
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with led_fleet() as found:
+        await found.checked("shop-1", "shop")
+        await found.checked("db-1", "db")
+        await found.stop(await found.checked("off-1"))
+        yield found
+
+
+async def finish_after_the_command(fleet, query):
+    """Let the command give up. Its blocker returns only until the end, so it would block a further revocation."""
+    blocker = fleet.holders[-1]
+    assert (await watch(fleet, query))["RootIDs"]
+    blocker.is_running = True
+    assert await fleet.run_for(100) is not None
+    await fleet.stop(blocker)
+
+
+@pytest.mark.parametrize("query", [SERVICE, {"all": "true"}, {"host": "shop-1"}], ids=["service", "all", "host"])
+async def test_only_the_first_repetition_gets_the_result(fleet, query):
+    await finish_after_the_command(fleet, query)
+    replacement = await fleet.checked("shop-1" if "host" in query else "shop-2", "shop")
+    assert not (await fleet.finish("plan", **query))["RootIDs"]
+
+    result = await watch(fleet, query)
+
+    assert (result["RootIDs"], (await replacement.renew()).status) == ([], 200)
+    assert result["Warnings"][0].startswith("nothing new is revoked")
+    assert (await fleet.finish(**query))["RootIDs"]
+
+
+async def test_a_retry_of_the_repetition_begins_nothing(fleet):
+    await finish_after_the_command(fleet, SERVICE)
+
+    for _ in range(2):
+        answer = read(
+            await fleet.world.fetch("PUT", f"{REVOKE}?service=shop&finish", HEADERS | {"Idempotency-Key": "k" * 16})
+        )
+        assert (answer["RootIDs"], answer["Warnings"][0].startswith("nothing new is revoked")) == ([], True)
+
+
+async def see_the_result(fleet):
+    await fleet.finish()
+
+
+async def wait_too_long(fleet):
+    await fleet.pass_time(EXPECTED_FOR)
+
+
+async def delete_a_token(fleet):
+    read(await fleet.world.fetch("DELETE", f"/v1/acl/token/{(await fleet.token()).id}", HEADERS))
+
+
+async def restore_a_backup(fleet):
+    await restore(fleet, await save(fleet))
+
+
+async def change_the_secret(fleet):
+    fleet.world.leader_log.commit(Reseal(0, fleet.state.roots_index, tuple(sealed_values(fleet.state).items())))
+
+
+@pytest.mark.parametrize("event", [see_the_result, wait_too_long, delete_a_token, restore_a_backup, change_the_secret])
+async def test_the_same_command_begins_a_revocation_after(fleet, event):
+    await finish_after_the_command(fleet, SERVICE)
+
+    await event(fleet)
+
+    assert (await fleet.finish(**SERVICE))["RootIDs"]
+
+
+async def test_another_name_begins_a_revocation(fleet):
+    await finish_after_the_command(fleet, SERVICE)
+
+    assert (await fleet.finish(service="db"))["RootIDs"]
+
+
+async def test_no_repetition_is_expected_after_a_command_has_seen_the_end(fleet):
+    assert (await watch(fleet, SERVICE))["RootIDs"]
+    assert not (await watch(fleet, {"skip-away": "true"}))["RootIDs"]
+    assert not read(await fleet.ask({"blocked": "true"}))["RootIDs"]
+
+    assert (await fleet.finish(**SERVICE))["RootIDs"]
+
+
+async def test_a_command_that_gives_up_does_not_end_a_hold(fleet):
+    read(await fleet.ask({"hold": "true", **SERVICE}))
+
+    assert read(await fleet.ask({"blocked": "true"}))["OnHold"]
+
+
+@pytest.mark.parametrize("other", [SERVICE, {"finish": "true"}, {"skip-away": "true"}])
+async def test_giving_up_takes_no_other_parameter(fleet, other):
+    assert (await fleet.ask({"blocked": "true", **other})).status == 400
