@@ -1,0 +1,56 @@
+"""A command that gives up changes no root, and claims no end that has not come."""
+
+import pytest_asyncio
+
+from caserver.common.environment import epoch_seconds
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.state.stored.commands import BeginRevocation
+from caserver.server.state.stored.model import Stolen
+from tests.contract.revoking import REVOKE, read
+from tests.features.revocation.api_test import HEADERS
+from tests.features.revocation.watch_test import DONE, OPEN, Watched
+from tests.testkit.rigs.led_fleet import led_fleet
+
+BLOCKED = {"blocked": "true"}
+
+
+@pytest_asyncio.fixture
+async def fleet():
+    async with led_fleet() as found:
+        await found.stop(await found.checked("web-1"))
+        yield found
+
+
+async def test_giving_up_does_not_take_a_pending_step(fleet):
+    root_id = fleet.state.active_root.id
+    now = epoch_seconds(fleet.world.clock)
+    fleet.world.leader_log.commit(
+        BeginRevocation("begun", now, fleet.state.roots_index, Stolen("service", "web"), (root_id,))
+    )
+
+    read(await fleet.ask(BLOCKED))
+
+    assert fleet.state.active_root.id == root_id
+
+
+async def test_with_a_wrong_clock_a_command_may_give_up_but_not_continue(fleet, monkeypatch):
+    await fleet.finish(service="web")
+
+    monkeypatch.setattr(ClockGuard, "fault", lambda _: "the clock is wrong")
+
+    assert [(await fleet.ask(query)).status for query in (BLOCKED, {"finish": "true"})] == [200, 409]
+
+
+async def test_a_retry_does_not_call_an_unfinished_revocation_finished(fleet):
+    await fleet.finish(service="web")
+    read(await fleet.ask(BLOCKED))
+
+    for _ in range(2):
+        answer = read(await fleet.world.fetch("PUT", f"{REVOKE}?service=web", HEADERS | {"Idempotency-Key": "k" * 16}))
+        assert not any(warning.startswith("nothing new") for warning in answer["Warnings"])
+
+
+def test_a_command_prints_the_withdrawal_that_comes_while_it_gives_up():
+    watched = Watched(OPEN | {"Undelivered": ["b.example"]}, DONE)
+
+    assert "Remove the root aa" in watched.text
