@@ -326,7 +326,9 @@ class _Count:
         otherwise the former name would stay behind.
         """
         with_leaves = self._accounts_with_leaves() if is_exact else None
-        latest_first = sorted([*reports, *self._stand_ins(), *self._of_failures()], key=attrgetter("at"), reverse=True)
+        # A refusal ends sooner than the leaf that the program may still have, and must not hide its stand-in.
+        lasting = (report for report in reports if report.not_after > self._now or note_of(report) != Note.NO_LEAF)
+        latest_first = sorted([*lasting, *self._stand_ins(), *self._of_failures()], key=attrgetter("at"), reverse=True)
         processes = set[tuple[str, Holder, str]]()  # whose latest report has been read
         for done, report in enumerate(latest_first, 1):
             holder = self._merged(report.holder)
@@ -359,10 +361,9 @@ class _Count:
         """Yield a report for each failed agent of a known holder, in case that nothing else names this agent."""
         for failure in self._state.failures.values() if self._state.failures else ():
             key = failure.service, self._merged(failure.holder)
-            if leaf := self._recorded.get(key):
-                own = replace(
-                    leaf, holder=failure.holder, not_after=failure.not_after, index=0, at=min(leaf.at, failure.at)
-                )
+            if (leaf := self._recorded.get(key) or self._latest.get(key)) and not leaf.cache:
+                ends = min(leaf.not_after, failure.not_after)
+                own = replace(leaf, holder=failure.holder, not_after=ends, index=0, at=min(leaf.at, failure.at))
                 report = LostReport.of(own, failure.reporter)
                 # An order from before the restart has not ended the failure, so the agent was still running then.
                 if not (self._unannounced[key] >= self._census.remembered_from and report.yields_to_order(self._now)):

@@ -13,7 +13,6 @@ from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process, process_id
 from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name, read_holder
 from caserver.server.holders.pods import PodReceipt
-from caserver.server.holders.presence import Presence
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Reported
 from caserver.server.state.machine.revocation import course_of, is_unfinished
@@ -57,40 +56,51 @@ def excusals_of(state: CAState) -> tuple[Mapping[str, Dismissal], Mapping[str, f
     return state.dismissed or {}, course.skipped if course and is_unfinished(state) else {}
 
 
-def _excused(state: CAState, census: Census) -> Iterator[tuple[Holding, Process, str, float]]:
-    """Yield each process that has a stored skip or dismissal, with its ID and the time of the later one."""
+def _excused(state: CAState, census: Census) -> Iterator[tuple[Holding, Process]]:
+    """Yield the processes that have not called since their skip or dismissal."""
+    times = _times(state)
+    for holding, process in out_of_contact((*census.holdings, *census.gone)):
+        if process.id in times and process.sighting.called_at <= times[process.id]:
+            yield holding, process
+
+
+def _times(state: CAState) -> dict[str, float]:
+    """Return the time of the latest skip or dismissal of each process."""
     dismissed, skipped = excusals_of(state)
-    for holding in (*census.holdings, *census.gone):
-        for process in holding.processes:
-            name = process.id or process_id(holding.holder, process.report.reporter if process.report else "")
-            if at := max(dismissed[name].at if name in dismissed else 0, skipped.get(name, 0)):
-                yield holding, process, name, at
+    return {**skipped, **{name: max(dismissal.at, skipped.get(name, 0)) for name, dismissal in dismissed.items()}}
 
 
 def outdated(state: CAState, census: Census) -> Excusal:
-    """Return the skips and dismissals whose processes have called since.
+    """Return the skips and dismissals that no longer count: their processes have called since, perhaps at another address.
 
-    They no longer count. But only the memory of the servers has that call, so a restart of all servers would revive them.
+    Only the memory of the servers has that call, so a restart of all servers would revive them.
     """
-    found = {
-        name: at
-        for _, process, name, at in _excused(state, census)
-        if process.sighting.presence is Presence.CONNECTED or process.sighting.called_at > at
-    }
-    return Excusal(tuple(found)[:EXCUSED_MAX], max(found.values(), default=0.0))
+    found = _times(state)
+    for _, process in _excused(state, census):
+        found.pop(process.id, None)
+    if not census.coverage.is_whole:  # a process may only be missing
+        known = {
+            _name(holding, process) for holding in (*census.holdings, *census.gone) for process in holding.processes
+        }
+        found = {name: at for name, at in found.items() if name in known}
+    return Excusal(tuple(sorted(found))[:EXCUSED_MAX], max(found.values(), default=0.0))
+
+
+def _name(holding: Holding, process: Process) -> str:
+    return process.id or process_id(holding.holder, process.report.reporter if process.report else "")
 
 
 class Excused(Struct, frozen=True):
     """The names under which skipped and dismissed processes would call. Other calls need no census."""
 
-    ids: frozenset[str] = frozenset()  # also of processes that the census lacks, as after a restart of all servers
+    ids: frozenset[str] = frozenset()  # also of processes that an incomplete census lacks
     holders: frozenset[Holder] = frozenset()
     agents: frozenset[tuple[Holder, str]] = frozenset()  # with their reporters; they may return at another address
 
     @classmethod
     def of(cls, state: CAState, census: Census) -> Excused:
         """Find the names in a census."""
-        found = [(holding.holder, process.report) for holding, process, _, _ in _excused(state, census)]
+        found = [(holding.holder, process.report) for holding, process in _excused(state, census)]
         return cls(
             ids=frozenset(chain(*excusals_of(state))),
             holders=frozenset(holder for holder, _ in found),

@@ -7,7 +7,7 @@ a holder that is merely away, and ``-skip-away`` would cut off its program.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.receipt_eviction import above_share
 from caserver.server.holders.reported import Note, Reported, note_of
+from caserver.server.raft.ports import CLOCK_SKEW_MAX
 from caserver.server.state.stored.holders import LastFailure
 from caserver.server.state.stored.model import CAState
 
@@ -31,19 +32,27 @@ def later_failure(state: CAState, report: Reported) -> str:
 
 
 def failure_changes(
-    stored: Mapping[str, LastFailure], reports: Iterable[Reported], contacts: Iterable[Attendance], now: float
+    stored: Mapping[str, LastFailure],
+    reports: Sequence[Reported],
+    contacts: Iterable[Attendance],
+    *,
+    now: float,
+    last_expiry: int,
 ) -> dict[str, LastFailure | None]:
-    """Return the entries that new records change; None removes one. A repeated failure changes nothing."""
+    """Return the entries that new records change; None removes one. A repeated failure changes nothing.
+
+    ``last_expiry`` is the end of all present leaves.
+    """
     wanted = dict(stored.items())
-    for report in sorted(reports, key=attrgetter("at")):
-        failure = _failure_in(report, now)
-        if not (failure or wanted):
-            continue
+    reporters = {failure.reporter for failure in wanted.values()}
+    reporters.update(report.reporter for report in reports if report.obstacle)
+    for report in sorted((report for report in reports if report.reporter in reporters), key=attrgetter("at")):
         key = _key(report)
         known = wanted.get(key)
-        if known and report.at < known.at <= now:  # a time in the future comes from a wrong clock
+        if known and report.at < known.at <= now + CLOCK_SKEW_MAX:  # a later time comes from a wrong clock
             continue
-        if failure is None:
+        failure = _failure_in(report, known.not_after if known else last_expiry)
+        if failure is None or failure.not_after <= now:
             wanted.pop(key, None)
         elif known is None or replace(known, at=failure.at) != failure:
             wanted[key] = failure
@@ -61,14 +70,13 @@ def _process(record: Reported | LastFailure | Attendance) -> tuple[Holder, str]:
     return read_holder(record.holder).at_any_address, record.reporter
 
 
-def _failure_in(report: Reported, now: float) -> LastFailure | None:
-    """Return the failure of a program that has a valid leaf, and may outlast its agent."""
-    has_leaf = report.not_after > now and note_of(report) != Note.NO_LEAF
-    if report.obstacle not in FAILURES or report.is_void or report.is_transient or not has_leaf:
+def _failure_in(report: Reported, last_expiry: int) -> LastFailure | None:
+    """Return the failure of a program that may outlast its agent."""
+    if report.obstacle not in FAILURES or report.is_void or report.is_transient:
         return None
-    return LastFailure(
-        report.service, report.holder, report.reporter, report.obstacle, report.is_last, report.at, report.not_after
-    )
+    # An agent that has lost its state does not know the leaf that its program still has.
+    ends = last_expiry if note_of(report) == Note.NO_LEAF else report.not_after
+    return LastFailure(report.service, report.holder, report.reporter, report.obstacle, report.is_last, report.at, ends)
 
 
 def _unlisted(failures: Mapping[str, LastFailure], contacts: Iterable[Attendance]) -> Iterator[str]:

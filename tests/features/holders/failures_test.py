@@ -105,6 +105,19 @@ async def test_a_service_that_was_refused_does_not_count_as_removed(fleet, web):
     assert await unskipped(fleet) == ["NoLeaf"]
 
 
+@pytest.mark.parametrize("had_leaf", [True, False])
+async def test_the_refusal_of_an_agent_without_its_state_lasts_as_long_as_the_leaf(fleet, web, had_leaf):
+    web.obstacle = ""
+    await web.report()
+    web.configured = ("web", "other")
+    await web.report(Service="web" if had_leaf else "other", ExpiresAt=0, Obstacle="NoLeaf")
+
+    await fleet.pass_time(600)
+    assert await unskipped(fleet) == ["NoLeaf"] * had_leaf
+    await restart(fleet)
+    assert await unskipped(fleet) == ["NoLeaf"] * had_leaf
+
+
 async def test_a_client_that_cannot_report_takes_over_only_from_a_silent_agent(fleet, web):
     await order_without_reporting(web)
     await restart(fleet)

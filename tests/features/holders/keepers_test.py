@@ -1,29 +1,18 @@
-"""When the leader takes a census for its skips and dismissals."""
+"""When the leader ends skips and dismissals, and when it takes a census for that."""
 
 import pytest
 import pytest_asyncio
+from msgspec.structs import replace
 
-from caserver.server.authority.upkeep import holder_facts
-from caserver.server.holders.excusals import outdated
+from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper
 from tests.contract.revoking import read
+from tests.features.holders.failures_test import restart
+from tests.features.revocation.api_test import restore, save
 from tests.testkit.rigs.led_fleet import led_fleet
 
 
-@pytest.fixture
-def censuses(monkeypatch):
-    """Each census that the leader has taken to end skips and dismissals."""
-    taken = []
-
-    def noting(state, census):
-        taken.append(census)
-        return outdated(state, census)
-
-    monkeypatch.setattr(holder_facts, "outdated", noting)
-    return taken
-
-
 @pytest_asyncio.fixture
-async def fleet(censuses):
+async def fleet():
     async with led_fleet() as found:
         await found.checked("db-1", "db")
         yield found
@@ -33,25 +22,24 @@ async def dismissed_agent(fleet):
     web = await fleet.checked("web-1")
     await fleet.stop(web)
     read(await fleet.dismiss(name="web-1"))
-    for _ in range(12):  # longer than the longest pause
-        await fleet.pass_time(1)
+    await fleet.pass_time(1)
     return web
 
 
-async def test_only_a_new_dismissal_needs_a_census_while_other_holders_report(fleet, censuses):
+async def test_only_a_new_dismissal_needs_a_census_while_other_holders_report(fleet):
+    receipts = fleet.world.node.receipts
+    taken = []
+
+    async def census(state, *, always):
+        taken.append(await receipts.census(state, always=always))
+        return taken[-1]
+
+    fleet.each_second.append(ExcusalKeeper(fleet.world.log, receipts, fleet.world.clock, census).look)
     await dismissed_agent(fleet)
+    for _ in range(3):
+        await fleet.pass_time(30)
 
-    assert len(censuses) == 1
-
-
-async def test_the_long_pause_after_a_large_census_does_not_repeat(fleet, monkeypatch):
-    monkeypatch.setattr(holder_facts, "_HOLDERS_PER_SECOND", 0.01)
-    web = await dismissed_agent(fleet)
-
-    await web.report()
-    await fleet.pass_time(1)
-
-    assert not fleet.state.dismissed
+    assert (len(taken), len(fleet.state.dismissed)) == (1, 1)
 
 
 async def test_an_agent_that_has_not_reported_yet_does_not_stop_the_end_of_a_dismissal(fleet):
@@ -63,3 +51,34 @@ async def test_an_agent_that_has_not_reported_yet_does_not_stop_the_end_of_a_dis
     await fleet.pass_time(1)
 
     assert not fleet.state.dismissed
+
+
+@pytest.mark.parametrize("has_called", [False, True])
+async def test_a_restore_does_not_revive_a_dismissal(fleet, has_called):
+    web = await dismissed_agent(fleet)
+    backup = await save(fleet)
+    if has_called:
+        await web.report()
+    await restart(fleet)
+
+    await restore(fleet, backup)
+
+    assert (await fleet.survey())["Gone"] == (not has_called)
+
+
+@pytest.mark.parametrize("flags", [["skip-away"], []], ids=["skip", "dismissal"])
+async def test_a_call_from_another_address_ends_an_excusal(fleet, flags):
+    receipts = fleet.world.node.receipts
+    worker = await fleet.reporting(await fleet.token(), configured=("web",))
+    report = receipts.reports_after(0)[-1]
+    await fleet.stop(worker)
+    await fleet.finish(*flags, service="db", settle="1h")
+    if not flags:
+        read(await fleet.dismiss(name=report.holder))
+    await fleet.pass_time(1)
+    assert not (await fleet.finish())["Blockers"]["Total"]
+
+    receipts.note_reports([replace(report, holder=f"token {worker.id} at 192.0.2.9")])
+    await restart(fleet)
+
+    assert (await fleet.finish())["Blockers"]["Total"] == 1

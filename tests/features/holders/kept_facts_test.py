@@ -18,19 +18,27 @@ FAILED = NotedReport(
 
 
 def changes(stored, *reports, now=NOW):
-    return failure_changes(stored, reports, [], now)
+    return failure_changes(stored, reports, [], now=now, last_expiry=now + 9000)
 
 
-@pytest.mark.parametrize("members", [{"is_transient": True}, {"note": Note.NO_LEAF}, {"not_after": NOW}])
+@pytest.mark.parametrize("members", [{"is_transient": True}, {"not_after": NOW}])
 def test_a_failure_without_a_lasting_program_is_not_stored(members):
     assert not changes({}, replace(FAILED, **members))
 
 
-@pytest.mark.parametrize(("at", "now", "ends"), [(901, NOW, True), (899, NOW, False), (800, 800, True)])
+@pytest.mark.parametrize(
+    ("at", "now", "ends"), [(901, NOW, True), (899, NOW, False), (899, 898, False), (800, 800, True)]
+)
 def test_a_repair_at_any_address_ends_a_failure_that_is_earlier_or_in_the_future(at, now, ends):
     repaired = replace(FAILED, holder="host a at 192.0.2.2", obstacle="", at=at)
 
     assert [*changes(changes({}, FAILED), repaired, now=now).values()] == [None] * ends
+
+
+def test_a_repeated_refusal_changes_nothing():
+    refusal = replace(FAILED, obstacle="NoLeaf", note=Note.NO_LEAF)
+
+    assert not changes(changes({}, refusal), replace(refusal, at=1060.0, not_after=1240), now=1060)
 
 
 def test_a_caller_with_many_names_displaces_only_its_own_failures():

@@ -1,6 +1,6 @@
 """Stores the facts about holders that must outlast the memory of all servers: failures, and calls that end an excusal.
 
-The leader reads each new record once. Those of healthy holders cause no census and no log entry.
+The leader reads each new record once. Only a change causes a log entry, and only the call of an excused holder a census.
 """
 
 from __future__ import annotations
@@ -80,7 +80,10 @@ class FailureKeeper(_Keeper):
         if not (reports or contacts):
             return
         now = self._clock.now().timestamp()
-        for part in in_parts(failure_changes(self._log.state.failures or {}, reports, contacts, now).items()):
+        state = self._log.state
+        last_expiry = max((root.leaf_not_after_max for root in state.roots), default=0)
+        changes = failure_changes(state.failures or {}, reports, contacts, now=now, last_expiry=last_expiry)
+        for part in in_parts(changes.items()):
             await commit(self._log, KeepFailures(int(now), part))
 
 

@@ -74,8 +74,8 @@ def without_expired_holders(state: CAState, now: int) -> CAState:
 
 
 def restored_dismissals(restore: RestoreInputs) -> Map[str, Dismissal] | UnsetType:
-    """Return the dismissals of both states: a restore brings no machine back."""
-    return (restore.snapshot.dismissed or Map()).update(restore.cluster.dismissed or Map()) or UNSET
+    """Keep the dismissals of a running CA: a restore brings no machine back, and a call may have ended an older dismissal."""
+    return restore.cluster.dismissed if restore.is_same_ca else restore.snapshot.dismissed
 
 
 def restored_failures(restore: RestoreInputs) -> Map[str, LastFailure] | UnsetType:
