@@ -16,6 +16,7 @@ from caserver.cli.style import is_released
 
 _UNSEEN = ("Unable", "HoldersBehind", "Unknown")  # holders that the count of unchecked ones does not cover
 _UNCONFIRMED = ("Unchecked", "Written", *_UNSEEN)
+_RESERVATIONS = ("Behind", "Unknown", "ValidUntil", "IsRepetition")
 _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
@@ -57,7 +58,7 @@ def result_text(report: Report, postponed: list[str], retry: Retry) -> str:
         colour = Colour.BAD
         details = [*_holders(report, BEHIND), *_next_steps(report, retry)]
     else:
-        colour = Colour.WARNING if report["Behind"] or report["Unknown"] or report["ValidUntil"] else Colour.GOOD
+        colour = Colour.WARNING if any(map(report.get, _RESERVATIONS)) else Colour.GOOD
         details = _holders(report, "Holder that is cut off")
         details += [_CUT_OFF] if _has_cut_off(report) else []
         details = without_repeats(details + left_out(report))
@@ -104,6 +105,11 @@ def _headline(report: Report) -> str:
         return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
     if report["RootIDs"]:
         return "Not finished: services still accept the stolen leaves."
+    if report.get("IsRepetition"):
+        return (
+            f"Revoked: {_stolen(report)}, by the earlier run of this command. This run has revoked nothing new.\n"
+            "After a further theft, run the command once more."
+        )
     if report["ValidUntil"]:
         return f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
     if _has_cut_off(report):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from math import ceil
@@ -77,11 +78,12 @@ class Watch:
         if report["Undelivered"] and is_withdrawn(report):
             # The operator is about to see the request for a new file, so the next -delivered is no repetition.
             persistently(partial(self._send, finishing({}, None)), self._pause, _GOES_ON)
-        last = persistently(partial(self._send, {"blocked": "true"}), self._pause, _GOES_ON)
-        if last["RootIDs"]:
-            return report
-        self._note(report, last)
-        return last
+        with suppress(CommandFailed):  # the operator needs the blockers; at worst, a repetition revokes again
+            last = persistently(partial(self._send, {"blocked": "true"}), self._pause, _GOES_ON)
+            if not last["RootIDs"]:
+                self._note(report, last)
+                return last
+        return report
 
     def _look(self) -> Report:
         if not self._force:

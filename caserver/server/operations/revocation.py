@@ -57,6 +57,7 @@ class Details(Value, frozen=True):
     cut_off: Group = Group()
     verified: int = 0
     gone: int = 0
+    is_repetition: bool = False
 
 
 class HoldersDismissed(Answer, frozen=True):

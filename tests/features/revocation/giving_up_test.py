@@ -1,14 +1,14 @@
 """A command that gives up changes no root, and claims no end that has not come."""
 
+
 import pytest_asyncio
 
 from caserver.common.environment import epoch_seconds
-from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.state.stored.commands import BeginRevocation
 from caserver.server.state.stored.model import Stolen
 from tests.contract.revoking import REVOKE, read
 from tests.features.revocation.api_test import HEADERS
-from tests.features.revocation.watch_test import DONE, OPEN, Watched
+from tests.features.revocation.watch_test import DONE, OPEN, Watched, failure
 from tests.testkit.rigs.led_fleet import led_fleet
 
 BLOCKED = {"blocked": "true"}
@@ -33,10 +33,10 @@ async def test_giving_up_does_not_take_a_pending_step(fleet):
     assert fleet.state.active_root.id == root_id
 
 
-async def test_with_a_wrong_clock_a_command_may_give_up_but_not_continue(fleet, monkeypatch):
+async def test_with_a_wrong_clock_a_command_may_give_up_but_not_continue(fleet):
     await fleet.finish(service="web")
 
-    monkeypatch.setattr(ClockGuard, "fault", lambda _: "the clock is wrong")
+    fleet.world.clock.set_wall(30 * 24 * 3600)
 
     assert [(await fleet.ask(query)).status for query in (BLOCKED, {"finish": "true"})] == [200, 409]
 
@@ -47,10 +47,14 @@ async def test_a_retry_does_not_call_an_unfinished_revocation_finished(fleet):
 
     for _ in range(2):
         answer = read(await fleet.world.fetch("PUT", f"{REVOKE}?service=web", HEADERS | {"Idempotency-Key": "k" * 16}))
-        assert not any(warning.startswith("nothing new") for warning in answer["Warnings"])
+        assert not answer["IsRepetition"]
 
 
 def test_a_command_prints_the_withdrawal_that_comes_while_it_gives_up():
     watched = Watched(OPEN | {"Undelivered": ["b.example"]}, DONE)
 
     assert "Remove the root aa" in watched.text
+
+
+def test_a_command_keeps_its_result_if_no_leader_hears_that_it_gives_up():
+    assert Watched(OPEN | {"Undelivered": ["b.example"]}, failure(500)).report["RootIDs"] == ["aa"]

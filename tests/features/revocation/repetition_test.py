@@ -2,10 +2,14 @@
 
 import pytest
 import pytest_asyncio
+from msgspec.structs import replace
 
-from caserver.server.authority.rotation.repetitions import EXPECTED_FOR
-from caserver.server.state.machine.sealing import sealed_values
-from caserver.server.state.stored.commands import Reseal
+from caserver.cli.ca.blockers import Retry
+from caserver.cli.ca.revoke_texts import result_text
+from caserver.common.environment import epoch_seconds
+from caserver.server.authority.rotation.repetitions import EXPECTED_FOR, is_repetition
+from caserver.server.state.stored.model import Stolen
+from tests.contract.acl_world import put
 from tests.contract.revoking import REVOKE, read
 from tests.features.holders.commands_test import watch
 from tests.features.revocation.api_test import HEADERS, restore, save
@@ -41,7 +45,7 @@ async def test_only_the_first_repetition_gets_the_result(fleet, query):
     result = await watch(fleet, query)
 
     assert (result["RootIDs"], (await replacement.renew()).status) == ([], 200)
-    assert result["Warnings"][0].startswith("nothing new is revoked")
+    assert "This run has revoked nothing new" in result_text(result, [], Retry())
     assert (await fleet.finish(**query))["RootIDs"]
 
 
@@ -52,7 +56,7 @@ async def test_a_retry_of_the_repetition_begins_nothing(fleet):
         answer = read(
             await fleet.world.fetch("PUT", f"{REVOKE}?service=shop&finish", HEADERS | {"Idempotency-Key": "k" * 16})
         )
-        assert (answer["RootIDs"], answer["Warnings"][0].startswith("nothing new is revoked")) == ([], True)
+        assert (answer["RootIDs"], answer["IsRepetition"]) == ([], True)
 
 
 async def see_the_result(fleet):
@@ -71,17 +75,38 @@ async def restore_a_backup(fleet):
     await restore(fleet, await save(fleet))
 
 
-async def change_the_secret(fleet):
-    fleet.world.leader_log.commit(Reseal(0, fleet.state.roots_index, tuple(sealed_values(fleet.state).items())))
+async def rotate(fleet):
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
 
 
-@pytest.mark.parametrize("event", [see_the_result, wait_too_long, delete_a_token, restore_a_backup, change_the_secret])
+@pytest.mark.parametrize("event", [see_the_result, wait_too_long, delete_a_token, restore_a_backup, rotate])
 async def test_the_same_command_begins_a_revocation_after(fleet, event):
     await finish_after_the_command(fleet, SERVICE)
 
     await event(fleet)
 
     assert (await fleet.finish(**SERVICE))["RootIDs"]
+
+
+async def test_a_released_request_begins_a_revocation(fleet):
+    await finish_after_the_command(fleet, SERVICE)
+
+    assert read(await fleet.ask(SERVICE))["RootIDs"]
+
+
+async def test_a_root_from_before_a_new_secret_is_revoked_again(fleet):
+    await finish_after_the_command(fleet, {"all": "true"})
+    now = epoch_seconds(fleet.world.clock)
+    resealed = replace(fleet.state, sealed_hmac_key=b"sealed with another key")
+
+    assert [is_repetition(state, Stolen("all"), now) for state in (fleet.state, resealed)] == [True, False]
+
+
+async def test_only_the_last_name_of_a_revocation_is_expected(fleet):
+    await fleet.finish("all")
+    await finish_after_the_command(fleet, SERVICE)
+
+    assert (await fleet.finish("all"))["RootIDs"]
 
 
 async def test_another_name_begins_a_revocation(fleet):

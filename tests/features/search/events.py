@@ -48,7 +48,7 @@ async def _begin(world, query):
             holder.is_skipped = False
     elif "finish" in query:
         world.orders = replace(world.orders, is_held=False)
-    if not (answer["RootIDs"] or was_unfinished or any("nothing new" in text for text in answer["Warnings"])):
+    if not (answer["RootIDs"] or was_unfinished or answer.get("IsRepetition")):
         world.promises = replace(world.promises, revoked=world.loot)
     return answer
 

@@ -93,6 +93,9 @@ class RevocationStatus(Document, frozen=True):
     cut_off: CutOff | UnsetType = UNSET
     verified: Verified | UnsetType = UNSET
     gone: Gone | UnsetType = UNSET
+    is_repetition: Annotated[
+        bool | UnsetType, Meta(description="The request repeats a blocked one, and has revoked nothing new.")
+    ] = UNSET
 
     @classmethod
     def of(cls, report: RevocationReport, state: CAState) -> RevocationStatus:
@@ -132,6 +135,7 @@ def _with_details(document: RevocationStatus, details: Details) -> RevocationSta
         cut_off=HolderGroup.of(details.cut_off),
         verified=details.verified,
         gone=details.gone,
+        is_repetition=details.is_repetition,
     )
 
 

@@ -10,7 +10,6 @@ from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.granted_names import is_address
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
-from caserver.server.authority.rotation.repetitions import expects_repetition
 from caserver.server.authority.rotation.revocation_progress import Verdict
 from caserver.server.holders.census import AFTER_RESTORE, Census
 from caserver.server.holders.findings import FullFinding
@@ -37,7 +36,7 @@ _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: c
 _AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
 REPEATED = (
     "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
-    "again, run the command once more after it has finished"
+    'again, run the command once more after a run has printed "Revoked"'
 )
 _OPEN = "connections that are open stay open; restart the services that the thief may have called"
 _UNSEEN = (
@@ -68,7 +67,7 @@ def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
         # A new bar needs a new root, because the thief may have logged in since an earlier revocation.
         barring = new_bar(state, former or _known(state, wanted, now))
         return barring or newly_stolen(state, Stolen("token", wanted.id), now)
-    if former and (is_unfinished(state) or expects_repetition(state, now)):
+    if former and is_unfinished(state):
         return None
     covers_all = state.revocation and state.revocation.deletions == latest_deletions(state)
     try:

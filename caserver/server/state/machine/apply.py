@@ -65,7 +65,6 @@ from caserver.server.state.machine.revocation import (
     end_revocation,
     expect_repetition,
     steer_revocation,
-    with_expectation,
 )
 from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
 from caserver.server.state.machine.theft import Theft
@@ -412,9 +411,7 @@ def reseal(state: CAState, command: Reseal) -> Step:
     if missing or not command.values:
         return state, Refused(Reason.STALE_INDEX, f"there is no sealed value {', '.join(missing)}".rstrip())
     index = state.next_index
-    # The former secret has opened the new root, too. So the ``revoke -all`` that follows is no repetition.
-    revocation = with_expectation(state.revocation, is_expected=False)
-    return replace(with_sealed_values(state, dict(command.values)), index=index, revocation=revocation), Applied(index)
+    return replace(with_sealed_values(state, dict(command.values)), index=index), Applied(index)
 
 
 # Parts of the next state ----------------------------------------------------------------------------------------------

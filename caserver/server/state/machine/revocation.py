@@ -25,9 +25,10 @@ from caserver.server.state.stored.login import Bar
 from caserver.server.state.stored.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, ExpectRepetition, SteerRevocation
+from caserver.server.state.stored.sealed import sealed_key_id
 
 STOLEN_MAX = 100  # identities that an unfinished revocation names
-REPEATED = "repeated"  # in the record of ``ExpectRepetition``
+NOTED = "noted"  # in the record of ``ExpectRepetition``
 _WITHDRAWN_MAX = 100  # roots that it keeps of earlier ones
 
 
@@ -92,20 +93,21 @@ def expect_repetition(state: CAState, command: ExpectRepetition) -> tuple[CAStat
     """Store whether the caller of the latest revocation may repeat its request."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
+    if not (state.revocation and state.revocation.course):
+        return state, Refused(Reason.INVALID, "the leader does not finish the latest revocation")
+    course = replace(state.revocation.course, blocked_at=command.at if command.is_expected else 0)
     index = state.next_index
     return replace(
         state,
         index=index,
-        revocation=with_expectation(state.revocation, is_expected=command.is_expected),
-        requests=with_request(state, command.request_id, RequestRecord(command.at, index, REPEATED)),
+        revocation=replace(state.revocation, course=course),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, NOTED)),
     ), Applied(index)
 
 
-def with_expectation(revocation: Revocation | UnsetType, *, is_expected: bool) -> Revocation | UnsetType:
-    """Return a revocation with this value of ``Course.expects_repetition``."""
-    if not (revocation and revocation.course):
-        return revocation
-    return replace(revocation, course=replace(revocation.course, expects_repetition=is_expected))
+def era_of(state: CAState) -> tuple[int, str]:
+    """Return a value that changes with each restore and each new cluster secret."""
+    return state.restored_index, sealed_key_id(state.sealed_hmac_key) if state.sealed_hmac_key else ""
 
 
 def course_of(state: CAState) -> Course | None:
@@ -137,6 +139,7 @@ def _steered(state: CAState, course: Course, steering: Steering) -> Course:
         skipped=course.skipped.update(dict.fromkeys(steering.skip.ids, steering.skip.at)),
         delivered=course.delivered if is_kept else delivered,
         delivered_roots=course.delivered_roots if is_kept else _bundle(state),
+        began_in=course.began_in,
     )
 
 
@@ -147,16 +150,16 @@ def restored_revocation(restore: RestoreInputs) -> Revocation | UnsetType:
     """
     revocation = restore.root_source.revocation
     if not (revocation and revocation.course and is_unfinished(restore.root_source)):
-        return with_expectation(revocation, is_expected=False)
+        return revocation
     return replace(revocation, course=Course(is_held=True, settle=revocation.course.settle))
 
 
-def end_revocation(state: CAState, command: EndRevocation) -> tuple[CAState, Result]:
+def end_revocation(state: CAState, _command: EndRevocation) -> tuple[CAState, Result]:
     """Close the latest revocation; refused while one of its roots is in the trust bundle."""
     if not state.revocation or revoked_roots(state):
         return state, Refused(Reason.INVALID, "no revocation has withdrawn all its roots")
     index = state.next_index
-    course = state.revocation.course and replace(state.revocation.course, ended_index=index, ended_at=command.at)
+    course = state.revocation.course and replace(state.revocation.course, ended_index=index)
     return replace(state, index=index, revocation=replace(state.revocation, is_open=False, course=course)), Applied(
         index
     )
@@ -226,7 +229,9 @@ def _joined(state: CAState, command: BeginRevocation) -> Revocation:
 def _first_course(state: CAState, before: Revocation, command: BeginRevocation) -> Course | UnsetType:
     """A further revocation keeps the settle time and the hold of an unfinished one. It inherits no skip."""
     kept = Course(before.course.is_held, before.course.settle) if before.course else UNSET
-    return _steered(state, kept or Course(), command.steering) if isinstance(command, BeginSteeredRevocation) else kept
+    if not isinstance(command, BeginSteeredRevocation):
+        return kept
+    return _steered(state, replace(kept or Course(), began_in=era_of(state)), command.steering)
 
 
 def _last_leaf(state: CAState, root: CARoot, now: int) -> int:

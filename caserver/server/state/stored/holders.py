@@ -56,8 +56,8 @@ class Course(Value, frozen=True):
     delivered: tuple[str, ...] = ()  # partners that have got a file
     delivered_roots: tuple[str, ...] = ()  # the trust bundle in that file
     ended_index: int = 0  # 0 until the end
-    ended_at: int = 0
-    expects_repetition: bool = False  # its last caller has given up, and has not seen the end
+    began_in: tuple[int, str] | None = None  # the ``era_of`` its beginning
+    blocked_at: int = 0  # when its last caller gave up; 0 after any further request
 
 
 class Steering(Value, frozen=True):
