@@ -39,9 +39,18 @@ def vanished_text(count: int) -> str:
     return "1 holder on a vanished machine" if count == 1 else f"{count} holders on vanished machines"
 
 
+def after_failure(holder: Any) -> str:
+    """Return words to append for a holder that has been silent since a failure; empty for any other holder."""
+    failure = holder.get("LastFailure")
+    return f", after {failure}" if failure and failure != holder["Reason"] else ""
+
+
 def names_of(group: Any) -> str:
     """Name the first holders of a member with ``Total``, ``Vanished`` and ``Named`` in one line."""
-    names = [f"{holder['Service']} on {holder['Holder']} ({holder['Reason']})" for holder in group["Named"][:_NAMED]]
+    names = [
+        f"{holder['Service']} on {holder['Holder']} ({holder['Reason']}{after_failure(holder)})"
+        for holder in group["Named"][:_NAMED]
+    ]
     more = group["Total"] - group["Vanished"] - len(names)
     names += [f"{more} more"] if more else []
     names += [vanished_text(group["Vanished"])] if group["Vanished"] else []

@@ -86,6 +86,7 @@ def _dismissed_text(dismissed: Report, *, is_plan: bool) -> str:
             f"{verb} {counted(total, 'holder')}:",
             *(f"  {name}" for name in names),
             "No change waits for a dismissed holder, until it calls again. Its leaf and its access stay valid.",
+            "If its program still runs, it accepts stolen leaves after a revocation, and may refuse honest peers.",
         ]
     )
 

@@ -16,7 +16,7 @@ from caserver.cli.flags import CommandFailed
 from caserver.cli.output import complain, counted, escaped, table
 from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
-from caserver.client.holder_health import FINISHING_LEVEL, level_of, partners_among_unable, vanished_text
+from caserver.client.holder_health import FINISHING_LEVEL, after_failure, level_of, partners_among_unable, vanished_text
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
 
@@ -34,6 +34,9 @@ _BAR = 20  # characters
 _TOLD_MAX = 10  # holders that are named during a wait, and as many again that fail
 _LEFT_OUT_MAX = 20  # rows of each table in a result; more would push its first line off the screen
 _PARTNERS_NAMED = 3  # in a line of progress
+_FAILED_BEFORE = (
+    "-skip-away does not skip it, because its last report was a failure; the log of its agent has the error."
+)
 _VANISHED = "ephemeral machines are out of contact; if they no longer run: caserver holders dismiss -vanished"
 
 Report = Mapping[str, Any]
@@ -339,6 +342,8 @@ def _paragraphs(holders: Sequence[Report], total: int, title: str, vanished: int
     for holder in holders:
         contact = _presence(holder) if with_presence else holder.get("LastContact") or "unknown"
         rows.append([holder["Service"], holder["Holder"], holder.get("Reason", ""), contact])
+        if with_presence and after_failure(holder):
+            remedies[f"after {holder['LastFailure']}"] = _FAILED_BEFORE
     if vanished:
         rows.append(["-", vanished_text(vanished), "Vanished", "away"])
         remedies["Vanished"] = _VANISHED
@@ -350,5 +355,4 @@ def _paragraphs(holders: Sequence[Report], total: int, title: str, vanished: int
 
 def _presence(holder: Report) -> str:
     text: str = f"away since {holder['AwaySince']}" if holder.get("AwaySince") else holder.get("Presence") or "-"
-    failure = holder.get("LastFailure")
-    return f"{text}, after {failure}" if failure and failure != holder["Reason"] else text
+    return text + after_failure(holder)

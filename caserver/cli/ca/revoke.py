@@ -209,6 +209,7 @@ COMMANDS = (
         "rotates the root CA, and withdraws the old roots. Before each step, it waits until the other hosts have confirmed "
         "the previous step. The command watches, and names the hosts that block. After their repair, or after Ctrl-C, the "
         "leader goes on by itself; below cluster level 5, repeat the command. "
+        "The repetition of a blocked command only gets its result, and says so; after a further theft, run it once more. "
         "A machine that has joined with a JWT stays barred until `caserver readmit`. "
         "If several hosts or tokens were stolen, delete all but one first: one revocation ends the leaves of all of them.\n\n"
         "The command cannot close open connections, and cannot reach programs that do not reload their roots. Below your "

@@ -17,6 +17,10 @@ from caserver.cli.style import is_released
 _UNSEEN = ("Unable", "HoldersBehind", "Unknown")  # holders that the count of unchecked ones does not cover
 _UNCONFIRMED = ("Unchecked", "Written", *_UNSEEN)
 _RESERVATIONS = ("Behind", "Unknown", "ValidUntil", "IsRepetition")
+_REPEATED = (
+    "This run has revoked nothing new. The earlier run of this command has this result:\n{}\n"
+    "Leaves that were issued since that run still work. If they were stolen, too, run the command once more."
+)
 _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
@@ -105,11 +109,10 @@ def _headline(report: Report) -> str:
         return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
     if report["RootIDs"]:
         return "Not finished: services still accept the stolen leaves."
-    if report.get("IsRepetition"):
-        return (
-            f"Revoked: {_stolen(report)}, by the earlier run of this command. This run has revoked nothing new.\n"
-            "After a further theft, run the command once more."
-        )
+    return _REPEATED.format(_success(report)) if report.get("IsRepetition") else _success(report)
+
+
+def _success(report: Report) -> str:
     if report["ValidUntil"]:
         return f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
     if _has_cut_off(report):

@@ -361,7 +361,7 @@ class _Count:
         """Yield a report for each failed agent of a known holder, in case that nothing else names this agent."""
         for failure in self._state.failures.values() if self._state.failures else ():
             key = failure.service, self._merged(failure.holder)
-            if (leaf := self._recorded.get(key) or self._latest.get(key)) and not leaf.cache:
+            if failure.has_leaf and (leaf := self._recorded.get(key)):
                 ends = min(leaf.not_after, failure.not_after)
                 own = replace(leaf, holder=failure.holder, not_after=ends, index=0, at=min(leaf.at, failure.at))
                 report = LostReport.of(own, failure.reporter)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from itertools import chain
 
 from msgspec import Struct
 
@@ -13,6 +12,7 @@ from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process, process_id
 from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name, read_holder
 from caserver.server.holders.pods import PodReceipt
+from caserver.server.holders.presence import Presence
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Reported
 from caserver.server.state.machine.revocation import course_of, is_unfinished
@@ -56,12 +56,13 @@ def excusals_of(state: CAState) -> tuple[Mapping[str, Dismissal], Mapping[str, f
     return state.dismissed or {}, course.skipped if course and is_unfinished(state) else {}
 
 
-def _excused(state: CAState, census: Census) -> Iterator[tuple[Holding, Process]]:
-    """Yield the processes that have not called since their skip or dismissal."""
-    times = _times(state)
-    for holding, process in out_of_contact((*census.holdings, *census.gone)):
-        if process.id in times and process.sighting.called_at <= times[process.id]:
-            yield holding, process
+def _excused(census: Census, names: Collection[str]) -> Iterator[tuple[Holding, Process, str]]:
+    """Yield the processes with these IDs, also connected ones."""
+    for holding in (*census.holdings, *census.gone):
+        for process in holding.processes:
+            name = process.id or process_id(holding.holder, process.report.reporter if process.report else "")
+            if name in names:
+                yield holding, process, name
 
 
 def _times(state: CAState) -> dict[str, float]:
@@ -75,19 +76,12 @@ def outdated(state: CAState, census: Census) -> Excusal:
 
     Only the memory of the servers has that call, so a restart of all servers would revive them.
     """
-    found = _times(state)
-    for _, process in _excused(state, census):
-        found.pop(process.id, None)
-    if not census.coverage.is_whole:  # a process may only be missing
-        known = {
-            _name(holding, process) for holding in (*census.holdings, *census.gone) for process in holding.processes
-        }
-        found = {name: at for name, at in found.items() if name in known}
-    return Excusal(tuple(sorted(found))[:EXCUSED_MAX], max(found.values(), default=0.0))
-
-
-def _name(holding: Holding, process: Process) -> str:
-    return process.id or process_id(holding.holder, process.report.reporter if process.report else "")
+    times = _times(state)
+    sightings = [(name, process.sighting) for _, process, name in _excused(census, times)]
+    ended = {name for name, seen in sightings if seen.presence is Presence.CONNECTED or seen.called_at > times[name]}
+    if census.coverage.is_whole:  # otherwise another server may know the missing processes
+        ended |= times.keys() - {name for name, _ in sightings}
+    return Excusal(tuple(sorted(ended))[:EXCUSED_MAX], max((times[name] for name in ended), default=0.0))
 
 
 class Excused(Struct, frozen=True):
@@ -100,9 +94,10 @@ class Excused(Struct, frozen=True):
     @classmethod
     def of(cls, state: CAState, census: Census) -> Excused:
         """Find the names in a census."""
-        found = [(holding.holder, process.report) for holding, process in _excused(state, census)]
+        ids = frozenset(_times(state))
+        found = [(holding.holder, process.report) for holding, process, _ in _excused(census, ids)]
         return cls(
-            ids=frozenset(chain(*excusals_of(state))),
+            ids=ids,
             holders=frozenset(holder for holder, _ in found),
             agents=frozenset((holder.at_any_address, report.reporter) for holder, report in found if report),
         )

@@ -51,7 +51,7 @@ def failure_changes(
         known = wanted.get(key)
         if known and report.at < known.at <= now + CLOCK_SKEW_MAX:  # a later time comes from a wrong clock
             continue
-        failure = _failure_in(report, known.not_after if known else last_expiry)
+        failure = _failure_in(report, known.not_after if known and not known.has_leaf else last_expiry)
         if failure is None or failure.not_after <= now:
             wanted.pop(key, None)
         elif known is None or replace(known, at=failure.at) != failure:
@@ -75,8 +75,11 @@ def _failure_in(report: Reported, last_expiry: int) -> LastFailure | None:
     if report.obstacle not in FAILURES or report.is_void or report.is_transient:
         return None
     # An agent that has lost its state does not know the leaf that its program still has.
-    ends = last_expiry if note_of(report) == Note.NO_LEAF else report.not_after
-    return LastFailure(report.service, report.holder, report.reporter, report.obstacle, report.is_last, report.at, ends)
+    has_leaf = note_of(report) != Note.NO_LEAF
+    ends = report.not_after if has_leaf else last_expiry
+    return LastFailure(
+        report.service, report.holder, report.reporter, report.obstacle, report.is_last, report.at, ends, has_leaf
+    )
 
 
 def _unlisted(failures: Mapping[str, LastFailure], contacts: Iterable[Attendance]) -> Iterator[str]:

@@ -94,7 +94,7 @@ class Note(StrEnum):
     VERIFIED = "Verified"
     PORT_CLOSED = "PortClosed"
     SHUTS_DOWN = "ShutsDown"
-    NO_LEAF = "NoLeaf"  # the service has never had a leaf; ``not_after`` is the end of the report
+    NO_LEAF = "NoLeaf"  # the agent has no leaf for the service; ``not_after`` is the end of the report
 
 
 class NotedReport(Reported, frozen=True, array_like=True, gc=False):
@@ -111,6 +111,16 @@ class NotedReport(Reported, frozen=True, array_like=True, gc=False):
 def note_of(report: Reported) -> str:
     """Return the ``Note`` of a report; empty if it has none."""
     return report.note if isinstance(report, NotedReport) else ""
+
+
+def end_of(report: Reported, former: Reported | None) -> int:
+    """Return until when a report counts. An agent that has lost its state does not know the leaf that its program still has."""
+    may_be_refusal = report.obstacle and note_of(report) in {Note.NO_LEAF, Note.SHUTS_DOWN}
+    return (
+        max(report.not_after, former.not_after)
+        if may_be_refusal and former and not former.is_void
+        else report.not_after
+    )
 
 
 class LostReport(Reported, frozen=True, array_like=True, gc=False):

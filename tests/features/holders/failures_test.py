@@ -3,8 +3,11 @@
 import pytest
 import pytest_asyncio
 
+from caserver.cli.ca.blockers import Retry
+from caserver.cli.ca.revoke_texts import plan_text
+from caserver.client.holder_health import names_of
 from tests.contract.acl_world import put
-from tests.contract.revoking import REPORT, Holder, read
+from tests.contract.revoking import REPORT, Agent, Holder, read
 from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
 
 
@@ -116,6 +119,36 @@ async def test_the_refusal_of_an_agent_without_its_state_lasts_as_long_as_the_le
     assert await unskipped(fleet) == ["NoLeaf"] * had_leaf
     await restart(fleet)
     assert await unskipped(fleet) == ["NoLeaf"] * had_leaf
+
+
+async def test_a_reboot_does_not_shorten_a_refusal(fleet, web):
+    for shuts_down in (False, True, False):
+        await web.report(ExpiresAt=0, Obstacle="NoLeaf", is_last=shuts_down, shuts_down=shuts_down)
+        await fleet.pass_time(5)
+
+    await fleet.pass_time(600)
+    assert await unskipped(fleet) == ["NoLeaf"]
+    await restart(fleet)
+    assert await unskipped(fleet) == ["NoLeaf"]
+
+
+async def test_a_refused_agent_does_not_borrow_the_leaf_of_another(fleet):
+    served = await fleet.checked("web-1")
+    await Agent(**vars(served) | {"reporter": "9" * 16, "run": "9" * 16}).report(ExpiresAt=0, Obstacle="NoLeaf")
+
+    await fleet.pass_time(600)
+    assert await unskipped(fleet) == []
+    await restart(fleet)
+    assert await unskipped(fleet) == []
+
+
+async def test_the_plan_and_doctor_name_the_failure_of_a_holder_that_is_away(fleet, web):
+    await restart(fleet)
+
+    plan = await fleet.finish("plan", "skip-away", host="shop-1")
+
+    assert "after CommandFailed: -skip-away does not skip it" in plan_text(plan, Retry(), force=False)
+    assert names_of(plan["Blockers"]) == "web on host web-1 (Away, after CommandFailed)"
 
 
 async def test_a_client_that_cannot_report_takes_over_only_from_a_silent_agent(fleet, web):

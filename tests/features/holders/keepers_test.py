@@ -5,7 +5,8 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper
-from tests.contract.revoking import read
+from tests.contract.acl_world import put
+from tests.contract.revoking import Agent, read
 from tests.features.holders.failures_test import restart
 from tests.features.revocation.api_test import restore, save
 from tests.testkit.rigs.led_fleet import led_fleet
@@ -82,3 +83,16 @@ async def test_a_call_from_another_address_ends_an_excusal(fleet, flags):
     await restart(fleet)
 
     assert (await fleet.finish())["Blockers"]["Total"] == 1
+
+
+async def test_a_call_for_one_of_two_services_ends_a_dismissal(fleet):
+    web = await fleet.agent("web-1")
+    read(await put(fleet.world, f"/v1/acl/host/{web.id}", {"Services": ["web", "api"]}))
+    await Agent(**vars(web) | {"service": "api", "root_id": ""}).follow()
+    await fleet.stop(web)
+    read(await fleet.dismiss(name="web-1"))
+
+    await web.report()
+    await fleet.pass_time(1)
+
+    assert not fleet.state.dismissed

@@ -1,6 +1,5 @@
 """A command that gives up changes no root, and claims no end that has not come."""
 
-
 import pytest_asyncio
 
 from caserver.common.environment import epoch_seconds
@@ -47,7 +46,8 @@ async def test_a_retry_does_not_call_an_unfinished_revocation_finished(fleet):
 
     for _ in range(2):
         answer = read(await fleet.world.fetch("PUT", f"{REVOKE}?service=web", HEADERS | {"Idempotency-Key": "k" * 16}))
-        assert not answer["IsRepetition"]
+        assert answer["IsRepetition"]
+        assert answer["Warnings"][0].startswith("this continues an earlier revocation")
 
 
 def test_a_command_prints_the_withdrawal_that_comes_while_it_gives_up():

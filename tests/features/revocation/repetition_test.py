@@ -88,6 +88,35 @@ async def test_the_same_command_begins_a_revocation_after(fleet, event):
     assert (await fleet.finish(**SERVICE))["RootIDs"]
 
 
+async def test_a_deletion_does_not_turn_the_repetition_against_a_replacement(fleet):
+    await finish_after_the_command(fleet, {"host": "shop-1"})
+    await fleet.checked("shop-1", "shop")
+    await delete_a_token(fleet)
+
+    assert (await fleet.finish(host="shop-1"))["IsRepetition"]
+
+
+async def test_a_slow_repair_keeps_the_result_for_the_repetition(fleet):
+    assert (await watch(fleet, SERVICE))["RootIDs"]
+    fleet.world.clock.jump(2 * EXPECTED_FOR)
+    await fleet.stop(*fleet.holders)
+    for holder in fleet.holders:
+        read(await fleet.dismiss(name=holder.id))
+    assert await fleet.run_for(100) is not None
+
+    assert (await fleet.finish(**SERVICE))["IsRepetition"]
+
+
+@pytest.mark.parametrize(("query", "is_ambiguous"), [(SERVICE, True), ({"host": "shop-1"}, False)])
+async def test_the_result_of_a_command_that_only_continues_says_so(fleet, query, is_ambiguous):
+    await fleet.finish(**query)
+
+    text = result_text(await watch(fleet, query | {"skip-away": "true"}), [], Retry())
+
+    assert ("This run has revoked nothing new" in text) == is_ambiguous
+    assert "the skipped holders may accept the stolen leaves" in text
+
+
 async def test_a_released_request_begins_a_revocation(fleet):
     await finish_after_the_command(fleet, SERVICE)
 

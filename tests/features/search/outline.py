@@ -68,7 +68,7 @@ class _Outline:
             self._numbers(revocation.root_ids),
             self._numbers(revocation.compromised),
             revocation.is_open,
-            course and (course.is_held, course.settle, frozenset(course.skipped), bool(course.blocked_at)),
+            course and (course.is_held, course.settle, frozenset(course.skipped), course.expects_repetition),
         )
 
     def _of_holder(self, holder):

@@ -94,7 +94,8 @@ class RevocationStatus(Document, frozen=True):
     verified: Verified | UnsetType = UNSET
     gone: Gone | UnsetType = UNSET
     is_repetition: Annotated[
-        bool | UnsetType, Meta(description="The request repeats a blocked one, and has revoked nothing new.")
+        bool | UnsetType,
+        Meta(description="The request only repeats an earlier one; it does not cover a further theft."),
     ] = UNSET
 
     @classmethod

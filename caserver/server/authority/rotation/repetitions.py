@@ -7,13 +7,16 @@ the result. Nothing can rule out a further theft, so that result says that it ha
 
 from __future__ import annotations
 
-from caserver.server.authority.rotation.revocation_plan import repeated
+from msgspec.structs import replace
+
+from caserver.server.authority.rotation.revocation_plan import REPEATED, repeated
+from caserver.server.operations.ca import RevocationReport
 from caserver.server.state.machine.revocation import course_of, era_of, is_unfinished, latest_deletions
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.stored.revocation_commands import ExpectRepetition
 
-EXPECTED_FOR = 3600  # seconds after the command has given up
-NOTHING_NEW = (
+EXPECTED_FOR = 3600  # seconds after the end of the revocation
+_NOTHING_NEW = (
     "nothing new is revoked: the same command was blocked before, and the leader has finished that revocation. "
     "If the same name was stolen again, run the command once more"
 )
@@ -25,18 +28,39 @@ def is_repetition(state: CAState, wanted: Stolen, now: int) -> bool:
     After a deletion, a new secret, a restore or a further root, the same words may be meant to end further leaves.
     """
     revocation = state.revocation
-    if not (revocation and (course := revocation.course) and abs(now - course.blocked_at) <= EXPECTED_FOR):
+    if not (revocation and (course := revocation.course) and course.expects_repetition) or is_unfinished(state):
         return False
+    stolen = revocation.stolen[-1]
     return (
-        not (is_unfinished(state) or wanted.bars_login)
-        and repeated(state, wanted) == revocation.stolen[-1]
-        and (revocation.deletions, course.began_in) == (latest_deletions(state), era_of(state))
-        and state.roots_index < course.ended_index
+        repeated(state, wanted) == stolen
+        and _is_ambiguous(state, wanted)
+        and abs(now - course.ended_at) <= EXPECTED_FOR
+        and course.began_in == era_of(state)
+        and all(root.create_index < course.ended_index for root in state.roots)
+        and (stolen.kind == "host" or revocation.deletions == latest_deletions(state))  # it would hit the replacement
     )
 
 
+def as_repetition(state: CAState, wanted: Stolen, report: RevocationReport) -> RevocationReport:
+    """Tell a request that names a theft, but has begun nothing, that its result does not cover a further theft."""
+    warnings = [REPEATED] if is_unfinished(state) else []
+    if report.details and _is_ambiguous(state, wanted):
+        warnings = warnings or [_NOTHING_NEW]
+        report = replace(report, details=replace(report.details, is_repetition=True))
+    return replace(report, warnings=(*warnings, *report.warnings))
+
+
+def _is_ambiguous(state: CAState, wanted: Stolen) -> bool:
+    """Return whether a revoked name can be stolen again. A deleted host or token cannot, unless a host has taken its name."""
+    if wanted.kind == "host":
+        return any(host.expires_at is None for host in state.acl.hosts_named(wanted.id))
+    return wanted.kind != "token"
+
+
 def expectation(state: CAState, request_id: str, now: int, *, is_blocked: bool) -> ExpectRepetition | None:
-    """Return the command for a request that gives no orders; None if no repetition was or is expected."""
+    """Return the command for a request that gives no orders; None if the expectation stays as it is."""
     course = course_of(state)
     is_expected = is_blocked and is_unfinished(state)
-    return ExpectRepetition(request_id, now, is_expected) if course and (is_expected or course.blocked_at) else None
+    return (
+        ExpectRepetition(request_id, now, is_expected) if course and course.expects_repetition != is_expected else None
+    )

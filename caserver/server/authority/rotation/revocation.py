@@ -41,7 +41,7 @@ from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import keep_stranded
-from caserver.server.authority.rotation.repetitions import NOTHING_NEW, expectation, is_repetition
+from caserver.server.authority.rotation.repetitions import as_repetition, expectation, is_repetition
 from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
 from caserver.server.authority.rotation.rotation import Rotation
@@ -65,7 +65,7 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.revocation import NOTED, course_of, deliveries, is_held, is_unfinished, revoked_roots
+from caserver.server.state.machine.revocation import BEGUN, course_of, deliveries, is_held, is_unfinished, revoked_roots
 from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
 from caserver.server.state.stored.holders import Excusal, Steering
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
@@ -196,11 +196,13 @@ class Revocations:
 
     async def _revoke(self, write: Write, request: Revoke, attempt: Attempt) -> RevocationReport:
         before = attempt.state
-        is_repeated = write.record_in(before) is not None
+        record = write.record_in(before)
         _require_files(before, request.delivered or ())
-        wants_result = self._wants_result(write, before, request)
-        command = self._beginning(before, attempt.caller, request, is_repeated=is_repeated or wants_result)
-        decision = command if is_repeated else await self._with_orders(attempt, request, command)
+        wants_result = (
+            request.orders and request.stolen and is_repetition(before, request.stolen, epoch_seconds(self._clock))
+        )
+        command = self._beginning(before, attempt.caller, request, is_repeated=bool(record or wants_result))
+        decision = command if record else await self._with_orders(attempt, request, command)
         if request.dry_run:
             report = await self._plan(write, apply(before, decision)[0] if decision else before, request)
         else:
@@ -213,19 +215,9 @@ class Revocations:
         if stolen is None:
             return report
         steps, warnings = _first_steps(before, stolen) if command else [], plans.other_ways(before, stolen)
-        if command is None and is_unfinished(before) and not is_repeated:
-            warnings.insert(0, plans.REPEATED)
-        if wants_result:
-            warnings.insert(0, NOTHING_NEW)
-            report = replace(report, details=report.details and replace(report.details, is_repetition=True))
-        return replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
-
-    def _wants_result(self, write: Write, state: CAState, request: Revoke) -> bool:
-        """Return whether a request repeats a blocked one. A retry gets the same answer as its first attempt."""
-        if not (request.stolen and request.orders) or is_unfinished(state):
-            return False
-        record = write.record_in(state)
-        return record.result == NOTED if record else is_repetition(state, request.stolen, epoch_seconds(self._clock))
+        report = replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
+        has_begun = command or (record and record.result == BEGUN)
+        return report if has_begun else as_repetition(before, request.stolen or stolen, report)
 
     def _beginning(
         self, state: CAState, caller: Caller, request: Revoke, *, is_repeated: bool

@@ -28,7 +28,7 @@ from caserver.server.state.stored.revocation_commands import BeginSteeredRevocat
 from caserver.server.state.stored.sealed import sealed_key_id
 
 STOLEN_MAX = 100  # identities that an unfinished revocation names
-NOTED = "noted"  # in the record of ``ExpectRepetition``
+BEGUN = "revoked"  # in the record of the request that has begun a revocation
 _WITHDRAWN_MAX = 100  # roots that it keeps of earlier ones
 
 
@@ -69,7 +69,7 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         with_removals(after, _remembered(after, command)),
         index=index,
         revocation=replace(_joined(state, command), deletions=latest_deletions(after)),
-        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "revoked")),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, BEGUN)),
     ), Applied(index)
 
 
@@ -95,13 +95,13 @@ def expect_repetition(state: CAState, command: ExpectRepetition) -> tuple[CAStat
         return state, refusal
     if not (state.revocation and state.revocation.course):
         return state, Refused(Reason.INVALID, "the leader does not finish the latest revocation")
-    course = replace(state.revocation.course, blocked_at=command.at if command.is_expected else 0)
+    course = replace(state.revocation.course, expects_repetition=command.is_expected)
     index = state.next_index
     return replace(
         state,
         index=index,
         revocation=replace(state.revocation, course=course),
-        requests=with_request(state, command.request_id, RequestRecord(command.at, index, NOTED)),
+        requests=with_request(state, command.request_id, RequestRecord(command.at, index, "noted")),
     ), Applied(index)
 
 
@@ -154,12 +154,12 @@ def restored_revocation(restore: RestoreInputs) -> Revocation | UnsetType:
     return replace(revocation, course=Course(is_held=True, settle=revocation.course.settle))
 
 
-def end_revocation(state: CAState, _command: EndRevocation) -> tuple[CAState, Result]:
+def end_revocation(state: CAState, command: EndRevocation) -> tuple[CAState, Result]:
     """Close the latest revocation; refused while one of its roots is in the trust bundle."""
     if not state.revocation or revoked_roots(state):
         return state, Refused(Reason.INVALID, "no revocation has withdrawn all its roots")
     index = state.next_index
-    course = state.revocation.course and replace(state.revocation.course, ended_index=index)
+    course = state.revocation.course and replace(state.revocation.course, ended_index=index, ended_at=command.at)
     return replace(state, index=index, revocation=replace(state.revocation, is_open=False, course=course)), Applied(
         index
     )

@@ -45,6 +45,7 @@ class LastFailure(Value, frozen=True, array_like=True, gc=False):
     is_last: bool
     at: float
     not_after: int
+    has_leaf: bool = True  # otherwise it counts only if the ledger names this agent
 
 
 class Course(Value, frozen=True):
@@ -56,8 +57,9 @@ class Course(Value, frozen=True):
     delivered: tuple[str, ...] = ()  # partners that have got a file
     delivered_roots: tuple[str, ...] = ()  # the trust bundle in that file
     ended_index: int = 0  # 0 until the end
+    ended_at: int = 0
     began_in: tuple[int, str] | None = None  # the ``era_of`` its beginning
-    blocked_at: int = 0  # when its last caller gave up; 0 after any further request
+    expects_repetition: bool = False  # its last caller has given up, and no request has followed
 
 
 class Steering(Value, frozen=True):
