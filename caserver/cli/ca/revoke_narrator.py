@@ -31,6 +31,7 @@ class Narrator:
         self._steps = set[str]()
         self._advised = set[tuple[str, str, str]]()
         self._is_withdrawn = False
+        self._is_repetition = False
         self.told = Told()
         self.warnings: list[str] = []  # of all answers
         self.postponed: list[str] = []  # warnings that the caller must print
@@ -38,6 +39,7 @@ class Narrator:
     def note(self, report: Report, *, is_first: bool = False) -> None:
         """Print the steps and new warnings of an answer, and the blockers of the first one."""
         self.steps(report["Steps"])
+        self._is_repetition |= bool(report.get("IsRepetition"))
         if is_withdrawn(report) and not self._is_withdrawn:  # a holder that was named must now act a second time
             self.told.forget_holders()
         self._is_withdrawn = is_withdrawn(report)
@@ -52,6 +54,10 @@ class Narrator:
                 self.postponed.append(text)
             else:
                 self._tell(warning(escaped(text)))
+
+    def result(self, report: Report) -> Report:
+        """Return the last answer with the facts that only earlier answers had."""
+        return {**report, "Warnings": self.warnings} | ({"IsRepetition": True} if self._is_repetition else {})
 
     def steps(self, steps: Iterable[str]) -> None:
         """Print the steps that were not printed yet."""

@@ -49,7 +49,7 @@ class Run:
             report = self._take_steps(report)
             if not report["RootIDs"]:
                 self._settle_at_the_end(report)
-        return {**report, "Unknown": report["Unknown"] or self._unknown, "Warnings": self._narrator.warnings}
+        return self._narrator.result({**report, "Unknown": report["Unknown"] or self._unknown})
 
     def _take_steps(self, report: Report) -> Report:
         shortened = None

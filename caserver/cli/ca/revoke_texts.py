@@ -18,8 +18,8 @@ _UNSEEN = ("Unable", "HoldersBehind", "Unknown")  # holders that the count of un
 _UNCONFIRMED = ("Unchecked", "Written", *_UNSEEN)
 _RESERVATIONS = ("Behind", "Unknown", "ValidUntil", "IsRepetition")
 _REPEATED = (
-    "This run has revoked nothing new. The earlier run of this command has this result:\n{}\n"
-    "Leaves that were issued since that run still work. If they were stolen, too, run the command once more."
+    "This run has revoked nothing new. The revocation that an earlier run began has this result:\n{}\n"
+    "Leaves under the new root still work. If they were stolen, too, run the command once more."
 )
 _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"

@@ -57,7 +57,6 @@ class Watch:
         begin = partial(self._send, finishing(query, self._settle))
         report = persistently(begin, self._pause, UNFINISHED, is_first=True)
         self.has_begun = True
-        kept = {"IsRepetition": True} if report.get("IsRepetition") else {}
         self._narrator.note(report, is_first=True)
         wait = self._wait_for(report)
         while _goes_on(report) and (self._force or not (wait.has_stalled or _needs_only_files(report))):
@@ -72,7 +71,7 @@ class Watch:
                 wait = self._wait_for(report)
         if _goes_on(report):
             report = self._give_up(report)
-        return {**report, **kept, "Unknown": report["Unknown"] or self._unknown, "Warnings": self._narrator.warnings}
+        return self._narrator.result({**report, "Unknown": report["Unknown"] or self._unknown})
 
     def _give_up(self, report: Report) -> Report:
         """Tell the leader that the command ends, and may be repeated. Return the last report."""

@@ -49,7 +49,10 @@ class Attendance(Value, frozen=True, array_like=True, gc=False):
 
 
 def reader_of(service: str) -> str:
-    """Return the ``Attendance.reporter`` of the clients that wait for the cached leaf of a service."""
+    """Return the ``Attendance.reporter`` of the clients that wait for the cached leaf of a service.
+
+    It also names all clients that cannot report in stored skips and dismissals, so never change it.
+    """
     return f"leaf of {service[:_SERVICE_MAX]}"
 
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from msgspec import Struct
 
 from caserver.pki.effect_report import tag_of_id
-from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.attendance import Attendance, reader_of
 from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process, process_id
 from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name, read_holder
@@ -60,7 +60,8 @@ def _excused(census: Census, names: Collection[str]) -> Iterator[tuple[Holding, 
     """Yield the processes with these IDs, also connected ones."""
     for holding in (*census.holdings, *census.gone):
         for process in holding.processes:
-            name = process.id or process_id(holding.holder, process.report.reporter if process.report else "")
+            reporter = process.report.reporter if process.report else reader_of(holding.service)
+            name = process.id or process_id(holding.holder, reporter)
             if name in names:
                 yield holding, process, name
 
@@ -104,7 +105,10 @@ class Excused(Struct, frozen=True):
 
     def may_have_sent(self, records: Iterable[Receipt | Reported | Attendance]) -> bool:
         """Return whether one of these records may show a call of such a process."""
-        callers = {(record.holder, "" if isinstance(record, Receipt) else record.reporter) for record in records}
+        callers = {
+            (record.holder, reader_of(record.service) if isinstance(record, Receipt) else record.reporter)
+            for record in records
+        }
         return any(self._may_be(read_holder(holder), reporter) for holder, reporter in callers)
 
     def _may_be(self, caller: Holder, reporter: str) -> bool:

@@ -15,7 +15,9 @@ from msgspec.structs import replace
 from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.holding import process_id
 from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.presence import Sighting
 from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.receipt_eviction import above_share
 from caserver.server.holders.reported import Note, Reported, note_of
 from caserver.server.raft.ports import CLOCK_SKEW_MAX
@@ -25,10 +27,25 @@ from caserver.server.state.stored.model import CAState
 FAILURES_MAX = 10_000  # in the state; owners share the places equally
 
 
-def later_failure(state: CAState, report: Reported) -> str:
-    """Return the obstacle of a stored failure that has followed this report; empty if there is none."""
-    failure = state.failures and state.failures.get(_key(report))
-    return failure.obstacle if failure and report.at < failure.at else ""
+class StoredFailures:
+    """Finds the stored failure of a process that is out of contact."""
+
+    def __init__(self, state: CAState) -> None:
+        self._stored: Mapping[str, LastFailure] = state.failures or {}
+        refusals = sorted((failure for failure in self._stored.values() if not failure.has_leaf), key=attrgetter("at"))
+        self._refusals = {_holding(failure): failure for failure in refusals}
+
+    def after(self, last: Reported | Receipt, sighting: Sighting) -> str:
+        """Return the obstacle that has followed the last record of a process; empty if there is none.
+
+        An agent without a leaf may have come to serve the program of an earlier process, so its refusal counts for that one.
+        """
+        if not self._stored:
+            return ""
+        if isinstance(last, Reported) and (own := self._stored.get(_key(last))) and last.at < own.at:
+            return own.obstacle
+        refusal = self._refusals.get(_holding(last))
+        return refusal.obstacle if refusal and max(sighting.last_at, sighting.called_at) < refusal.at else ""
 
 
 def failure_changes(
@@ -68,6 +85,11 @@ def _key(report: Reported) -> str:
 
 def _process(record: Reported | LastFailure | Attendance) -> tuple[Holder, str]:
     return read_holder(record.holder).at_any_address, record.reporter
+
+
+def _holding(record: Reported | Receipt | LastFailure) -> tuple[str, Holder]:
+    holder = read_holder(record.holder)
+    return record.service, holder.owner if holder.host_id else holder
 
 
 def _failure_in(report: Reported, last_expiry: int) -> LastFailure | None:

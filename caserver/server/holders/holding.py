@@ -21,7 +21,7 @@ def process_id(holder: Holder, reporter: str) -> str:
 
 
 class Process(Struct, frozen=True, gc=False):
-    """An agent or a program of a holder. All clients of a holder that cannot report count as one."""
+    """An agent or a program of a holder. All clients of a holder that cannot report count as one for each service."""
 
     report: Reported | None
     sighting: Sighting

@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle
-from caserver.server.holders.attendance import LINGER, Attendance
+from caserver.server.holders.attendance import LINGER, Attendance, reader_of
 from caserver.server.holders.deleted import lacks_service
-from caserver.server.holders.failures import later_failure
+from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
 from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
@@ -34,6 +34,7 @@ class Processes:
         self._coverage = coverage
         self._renamed = renamed
         self._now = now
+        self._failures = StoredFailures(state)
         self.sightings = Sightings()
         self.is_fleeting = False  # only a recent report shows that some process is connected
 
@@ -50,7 +51,7 @@ class Processes:
             return Process(None, Sighting(Presence.CONNECTED, int(leaf.at), leaf.at))
         contacts = None if leaf.cache else self.sightings.of_unnamed(caller, is_latest=True)
         sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
-        return self._process(holder, "", None, self._coverage.checked(sighting, self._now))
+        return self._process(holder, reader_of(leaf.service), leaf, self._coverage.checked(sighting, self._now))
 
     def of_reports(self, holder: Holder, leaf: Receipt, reports: Sequence[Reported]) -> list[Process]:
         """Return the processes that have sent these reports on one service. ``reports`` has the latest first."""
@@ -100,16 +101,17 @@ class Processes:
         return self._coverage.checked(sighting, self._now)
 
     def _process(
-        self, holder: Holder, reporter: str, report: Reported | None, sighting: Sighting, *, is_listed: bool = False
+        self, holder: Holder, reporter: str, last: Reported | Receipt, sighting: Sighting, *, is_listed: bool = False
     ) -> Process:
         """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
+        report = last if isinstance(last, Reported) else None
         if sighting.presence is Presence.CONNECTED:
             return Process(report, sighting, is_listed=is_listed)
         name = process_id(holder, reporter)
         dismissal = self._state.dismissed and self._state.dismissed.get(name)
         if dismissal and sighting.called_at <= dismissal.at:
             sighting = replace(sighting, presence=Presence.GONE)
-        failure = later_failure(self._state, report) if report else ""
+        failure = self._failures.after(last, sighting)
         return Process(report, sighting, name, is_listed=is_listed, stored_failure=failure)
 
     def _without_grant(self, process: Process, report: Reported) -> Process:

@@ -142,6 +142,18 @@ async def test_a_refused_agent_does_not_borrow_the_leaf_of_another(fleet):
     assert await unskipped(fleet) == []
 
 
+@pytest.mark.parametrize("has_reported", [True, False])
+async def test_the_refusal_of_a_later_agent_is_the_last_report_of_its_holder(fleet, has_reported):
+    former = await (fleet.checked if has_reported else fleet.host)("web-1")
+    await fleet.stop(former)
+    await Agent(**vars(former) | {"reporter": "9" * 16, "run": "9" * 16}).report(ExpiresAt=0, Obstacle="NoLeaf")
+
+    await fleet.pass_time(600)
+    assert await unskipped(fleet) == ["NoLeaf"]
+    await restart(fleet)
+    assert await unskipped(fleet) == ["NoLeaf"]
+
+
 async def test_the_plan_and_doctor_name_the_failure_of_a_holder_that_is_away(fleet, web):
     await restart(fleet)
 

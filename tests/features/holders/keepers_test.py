@@ -96,3 +96,14 @@ async def test_a_call_for_one_of_two_services_ends_a_dismissal(fleet):
     await fleet.pass_time(1)
 
     assert not fleet.state.dismissed
+
+
+async def test_a_client_of_another_service_does_not_end_a_dismissal(fleet):
+    web = await fleet.host("web-1")
+    read(await put(fleet.world, f"/v1/acl/host/{web.id}", {"Services": ["web", "api"]}))
+    await fleet.stop(web)
+    read(await fleet.dismiss(name="web-1"))
+
+    await fleet.stop(await fleet.holder("api", web.token, web.id))
+
+    assert [holder["Service"] for holder in (await fleet.survey())["Blockers"]["Named"]] == ["api"]

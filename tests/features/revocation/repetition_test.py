@@ -117,6 +117,12 @@ async def test_the_result_of_a_command_that_only_continues_says_so(fleet, query,
     assert "the skipped holders may accept the stolen leaves" in text
 
 
+async def test_the_result_of_manual_steps_says_so_too(fleet):
+    read(await fleet.ask(SERVICE))
+
+    assert (await fleet.revoke(SERVICE, force=True))["IsRepetition"]
+
+
 async def test_a_released_request_begins_a_revocation(fleet):
     await finish_after_the_command(fleet, SERVICE)
 

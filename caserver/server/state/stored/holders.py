@@ -45,7 +45,7 @@ class LastFailure(Value, frozen=True, array_like=True, gc=False):
     is_last: bool
     at: float
     not_after: int
-    has_leaf: bool = True  # otherwise it counts only if the ledger names this agent
+    has_leaf: bool = True  # otherwise it makes no holder
 
 
 class Course(Value, frozen=True):
