@@ -152,7 +152,7 @@ class Revocations:
         call = self._world.operator.call
         if query is None:
             return call("GET", "/v1/connect/ca/revocation").json()
-        self._world.counts["revoke sends a write"] += 1
+        self._world.counts["revoke gives up" if "blocked" in query else "revoke sends a write"] += 1
         return call("PUT", "/v1/connect/ca/revoke", key=key if "finish" in query else "", **query).json()
 
     def leave_to_the_leader(self) -> None:

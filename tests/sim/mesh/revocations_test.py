@@ -91,7 +91,7 @@ def test_a_failing_reload_blocks_a_revocation_and_the_repair_alone_completes_it(
     report = without_a_bug(REPAIR)
 
     assert (report.violation, report.counts["revoke sends a write"]) == ("", 1)
-    assert report.counts["revoke names CommandFailed"] == 1
+    assert report.counts["revoke names CommandFailed"] == report.counts["revoke gives up"] == 1
     assert report.counts["the leader ends a revocation without a command"] == 1
 
 
