@@ -69,9 +69,9 @@ def failure_changes(
         if known and report.at < known.at <= now + CLOCK_SKEW_MAX:  # a later time comes from a wrong clock
             continue
         failure = _failure_in(report, known.not_after if known and not known.has_leaf else last_expiry)
-        if failure is None or failure.not_after <= now:
+        if failure is None:
             wanted.pop(key, None)
-        elif known is None or replace(known, at=failure.at) != failure:
+        elif failure.not_after > now and (known is None or replace(known, at=failure.at) != failure):
             wanted[key] = failure
     for key in {*_unlisted(wanted, contacts), *_surplus(wanted)}:
         del wanted[key]

@@ -35,6 +35,10 @@ def test_a_repair_at_any_address_ends_a_failure_that_is_earlier_or_in_the_future
     assert [*changes(changes({}, FAILED), repaired, now=now).values()] == [None] * ends
 
 
+def test_a_clock_that_is_far_ahead_erases_no_failure():
+    assert not changes(changes({}, FAILED), FAILED, now=FAILED.not_after + 1)
+
+
 def test_a_repeated_refusal_changes_nothing():
     refusal = replace(FAILED, obstacle="NoLeaf", note=Note.NO_LEAF)
 

@@ -40,6 +40,22 @@ async def test_with_a_wrong_clock_a_command_may_give_up_but_not_continue(fleet):
     assert [(await fleet.ask(query)).status for query in (BLOCKED, {"finish": "true"})] == [200, 409]
 
 
+async def test_giving_up_does_not_end_a_revocation_by_a_wrong_clock(fleet):
+    db = await fleet.checked("db-1", "db")
+    await fleet.finish("skip-away", service="web", settle="0s")
+
+    async def fail_at_the_withdrawal():
+        db.obstacle = "CommandFailed" if len(fleet.state.roots) == 1 else ""
+
+    fleet.before_holders.append(fail_at_the_withdrawal)
+    assert await fleet.run_for(60) is None
+    assert (await fleet.status())["Step"] == "withdraw"
+    fleet.world.clock.set_wall(30 * 24 * 3600)  # all leaves seem to have expired
+
+    assert read(await fleet.ask(BLOCKED))["RootIDs"]
+    assert fleet.state.revocation.is_open
+
+
 async def test_a_retry_does_not_call_an_unfinished_revocation_finished(fleet):
     await fleet.finish(service="web")
     read(await fleet.ask(BLOCKED))

@@ -277,8 +277,10 @@ class Revocations:
 
     async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
         """Take the steps up to that of the request, as far as the holders allow."""
+        if request.orders and request.orders.is_blocked:  # it has not passed the clock guard
+            return (await self._look(request)).report
         before = attempt.state
-        may_step = not (is_held(self._log.state) or (request.orders and request.orders.is_blocked))
+        may_step = not is_held(self._log.state)
         if not may_step and request.step is not RevocationStep.ROTATE:
             raise Conflict(_ON_HOLD)
         steps = list[str]()
