@@ -38,6 +38,8 @@ from caserver.server.state.views.hosts import host_title
 
 # A few milliseconds of work. A leaf needs several turns of the leader's event loop, so longer steps would starve the fleet.
 _AT_ONCE = 200  # receipts, batches, reports or holders
+_HOLDERS_PER_SECOND = 2000  # of a pause, so that repeated censuses take 2 % of the time
+_PAUSE_MAX = 10.0  # seconds
 _NAMED_MAX = 3  # hosts in a reason
 
 AFTER_RESTORE = (
@@ -545,6 +547,11 @@ def _claimed(report: Reported, root_id: str) -> Receipt:
     """Return a stand-in for a leaf that only its holder knows, as after a restore."""
     at = report.seen_at
     return Receipt(report.service, 0, root_id, 0, at, report.not_after, report.holder, "", at, at)
+
+
+def pause_after(holders: int) -> float:
+    """Return the least seconds between two censuses of so many holders."""
+    return min(holders / _HOLDERS_PER_SECOND, _PAUSE_MAX)
 
 
 class TakeCensus(Protocol):

@@ -12,7 +12,7 @@ from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process, process_id
 from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name, read_holder
 from caserver.server.holders.pods import PodReceipt
-from caserver.server.holders.presence import Presence
+from caserver.server.holders.presence import Coverage, Presence, Sighting
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Reported
 from caserver.server.state.machine.revocation import course_of, is_unfinished
@@ -72,15 +72,13 @@ def _times(state: CAState) -> dict[str, float]:
     return {**skipped, **{name: max(dismissal.at, skipped.get(name, 0)) for name, dismissal in dismissed.items()}}
 
 
-def outdated(state: CAState, census: Census) -> Excusal:
+def _outdated(times: Mapping[str, float], sightings: Collection[tuple[str, Sighting]], coverage: Coverage) -> Excusal:
     """Return the skips and dismissals that no longer count: their processes have called since, perhaps at another address.
 
     Only the memory of the servers has that call, so a restart of all servers would revive them.
     """
-    times = _times(state)
-    sightings = [(name, process.sighting) for _, process, name in _excused(census, times)]
     ended = {name for name, seen in sightings if seen.presence is Presence.CONNECTED or seen.called_at > times[name]}
-    if census.coverage.is_whole:  # otherwise another server may know the missing processes
+    if coverage.is_whole:  # otherwise another server may know the missing processes
         ended |= times.keys() - {name for name, _ in sightings}
     return Excusal(tuple(sorted(ended))[:EXCUSED_MAX], max((times[name] for name in ended), default=0.0))
 
@@ -91,16 +89,22 @@ class Excused(Struct, frozen=True):
     ids: frozenset[str] = frozenset()  # also of processes that an incomplete census lacks
     holders: frozenset[Holder] = frozenset()
     agents: frozenset[tuple[Holder, str]] = frozenset()  # with their reporters; they may return at another address
+    outdated: Excusal = Excusal()  # those that have called already
 
     @classmethod
     def of(cls, state: CAState, census: Census) -> Excused:
         """Find the names in a census."""
-        ids = frozenset(_times(state))
-        found = [(holding.holder, process.report) for holding, process, _ in _excused(census, ids)]
+        times = _times(state)
+        found = [*_excused(census, times)]
         return cls(
-            ids=ids,
-            holders=frozenset(holder for holder, _ in found),
-            agents=frozenset((holder.at_any_address, report.reporter) for holder, report in found if report),
+            ids=frozenset(times),
+            holders=frozenset(holding.holder for holding, _, _ in found),
+            agents=frozenset(
+                (holding.holder.at_any_address, process.report.reporter)
+                for holding, process, _ in found
+                if process.report
+            ),
+            outdated=_outdated(times, [(name, process.sighting) for _, process, name in found], census.coverage),
         )
 
     def may_have_sent(self, records: Iterable[Receipt | Reported | Attendance]) -> bool:

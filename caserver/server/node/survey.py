@@ -18,7 +18,7 @@ from caserver.common.awaiting import shielded, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
 from caserver.server.holders.attendance import LINGER, Attendance
-from caserver.server.holders.census import Census
+from caserver.server.holders.census import Census, pause_after
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.disturbances import disturbance
 from caserver.server.holders.evidence import Evidence, Timing, are_confirmed, weigh
@@ -39,7 +39,6 @@ from caserver.server.state.views.lifecycle import links
 
 # Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
 LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
-_HOLDERS_PER_SECOND, _PAUSE_MAX = 2000, 10  # whole seconds between two surveys, so that they take 2 % of the time
 _LOOK_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
 
@@ -262,7 +261,7 @@ class Surveyor:
                 self._note_report(holding.host_id, report)
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
         now, lasts = self._clock.monotonic(), min(_lasts(survey), census.presence_lasts)
-        earliest = now + min(_PAUSE_MAX, len(holdings) // _HOLDERS_PER_SECOND)
+        earliest = now + int(pause_after(len(holdings)))
         accounts = {each: _standing(state, each) for each in _accounts(survey, holdings)} if lasts else {}
         until = max(earliest, now + lasts)
         self._kept = _Kept(

@@ -8,15 +8,10 @@ from caserver.cli.ca.revoke_texts import plan_text
 from caserver.client.holder_health import names_of
 from tests.contract.acl_world import put
 from tests.contract.revoking import REPORT, Agent, Holder, read
-from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
+from tests.features.holders import presence_test
+from tests.testkit.rigs.led_fleet import QUIET, names
 
-
-@pytest_asyncio.fixture
-async def fleet():
-    async with led_fleet() as found:
-        await found.checked("shop-1", "shop")
-        await found.checked("db-1", "db")
-        yield found
+fleet = presence_test.fleet
 
 
 @pytest_asyncio.fixture

@@ -46,7 +46,7 @@ from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, OwnWrite, Write
-from caserver.server.holders.census import TakeCensus
+from caserver.server.holders.census import TakeCensus, pause_after
 from caserver.server.holders.excusals import to_skip
 from caserver.server.holders.pods import PodLeaves
 from caserver.server.holders.reissue import urgent_window
@@ -81,7 +81,7 @@ from caserver.server.state.views.partner_views import unconfirmed_rotation
 _SHOWN_MAX = 64  # characters of an unknown name
 # Seconds between two looks of the leader. They grow with the time that a step has taken, and with the cost of a census.
 _PAUSE_MIN, _PAUSE_BLOCKED, _PAUSE_MAX = 0.25, 4.0, 10.0
-_PAUSE_SHARE, _HOLDERS_PER_SECOND = 0.04, 2000
+_PAUSE_SHARE = 0.04
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
 _NEW_FILE = (
     "the trust bundle has changed since you last gave -delivered={}, so the flag does not count this time; when that "
@@ -165,7 +165,7 @@ class Revocations:
     def _pause(self) -> float:
         holders = self._latest.holders if self._latest else 0
         pause = min(_PAUSE_SHARE * self._observer.waited(), _PAUSE_BLOCKED)
-        return min(max(_PAUSE_MIN, pause, holders / _HOLDERS_PER_SECOND), _PAUSE_MAX)
+        return max(_PAUSE_MIN, pause, pause_after(holders))
 
     async def read(self, _caller: Caller, _request: ReadRevocation) -> RevocationReport:
         """Return how far the latest revocation is; NotFound if there was none."""

@@ -11,8 +11,8 @@ from contextlib import suppress
 from caserver.common.awaiting import first
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError
-from caserver.server.holders.census import TakeCensus
-from caserver.server.holders.excusals import Excused, excusals_of, outdated
+from caserver.server.holders.census import TakeCensus, pause_after
+from caserver.server.holders.excusals import Excused, excusals_of
 from caserver.server.holders.failures import failure_changes
 from caserver.server.holders.records import Records
 from caserver.server.raft.ports import Leadership
@@ -21,8 +21,6 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.revocation_commands import EndExcusals, KeepFailures
 
 _PAUSE = 0.5  # seconds between two looks
-_PAUSE_MAX = 10.0
-_HOLDERS_PER_SECOND = 2000  # of a census; it sets the pause after one
 
 
 class _Keeper(ABC):
@@ -108,7 +106,7 @@ class ExcusalKeeper(_Keeper):
             return
         state = self._log.state
         census = await self._census(state, always=True)
-        self._pause = min(max(_PAUSE, len(census.holdings) / _HOLDERS_PER_SECOND), _PAUSE_MAX)
+        self._pause = max(_PAUSE, pause_after(len(census.holdings)))
         self._excused = Excused.of(state, census)
-        if (excusal := outdated(state, census)).ids:
+        if (excusal := self._excused.outdated).ids:
             await commit(self._log, EndExcusals(epoch_seconds(self._clock), excusal))
