@@ -2,6 +2,8 @@
 
 import shutil
 
+import pytest
+
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
 
@@ -65,6 +67,23 @@ def test_the_host_that_is_behind_stays_known(tmp_path):
         for words in ("status", "leaves -root=former", f"withdraw -dry-run {root}", f"withdraw {root}"):
             text = cli(other, words)
             assert ("host west" in text, "host east" in text, "unknown" in text) == (True, False, False), text
+
+
+@pytest.mark.parametrize("servers", [["n1"], ["n1", "n2", "n3"]], ids=len)
+def test_the_reader_of_a_cached_leaf_stays_known_when_all_servers_stop(tmp_path, servers):
+    with Cluster(tmp_path, servers, settings={"acl": ACL_SETTINGS}).start_ready() as cluster:
+        read(cluster.leader(), f"{LEAF}web?holder=laptop")
+
+        for end in (cluster.stop, cluster.kill):
+            for node in cluster:
+                end(node)
+            for node in cluster:
+                cluster.restart(node)
+            cluster.wait_ready()
+
+        cli(cluster.leader(), "rotate")
+        wait_for("the holder", lambda: all(behind(node) == {"web": (1, False)} for node in cluster) or None)
+        assert "on laptop" in cli(cluster.leader(), "status")
 
 
 def test_a_pod_that_returns_without_its_files_does_not_stay_behind(tmp_path):

@@ -33,7 +33,7 @@ from caserver.server.daemon.backup_guard import Contradicted, own_backups, since
 from caserver.server.daemon.check_process import CheckProcess
 from caserver.server.daemon.endpoints import Endpoints
 from caserver.server.daemon.from_snapshot import begin_from_folder, begin_from_snapshot
-from caserver.server.daemon.machine import RaftLog, channel_to_peers, providers_of, start_log, start_trail
+from caserver.server.daemon.machine import RaftLog, channel_to_peers, kept_records, providers_of, start_log, start_trail
 from caserver.server.daemon.own_secret import keyring_of
 from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
 from caserver.server.daemon.reloading import Reloading
@@ -43,7 +43,7 @@ from caserver.server.daemon.supervision import Supervisor
 from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.node_identity import NodeIdentity
-from caserver.server.keys.raft_keys import RaftKeys
+from caserver.server.keys.raft_keys import RaftKeys, StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
@@ -204,10 +204,15 @@ class _Agent:
         )
         if len(log.leadership.servers) == 1:  # it needs no other server for the verdict, so no client comes before
             await wait_at_most(clock, ALONE_LEADS_WITHIN, server.backup_guard.verdict())
+        receipts = server.node.receipts
+        if config.data_dir is not None:
+            await stack.enter_async_context(
+                kept_records(config.data_dir, log, receipts, self._supervisor, keys=StorageKeys(keyring), clock=clock)
+            )
         if channel is not None:
             await channel.start(server.execute)
             stack.push_async_callback(self._close, channel)
-            stack.push_async_callback(server.node.receipts.hand_over)
+        stack.push_async_callback(receipts.hand_over)
         https = {} if config.tls is None else {"HTTPS certificate": self._settings.keep_certificate}
         for name, work in {
             "check process": checker.run,

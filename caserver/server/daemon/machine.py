@@ -1,12 +1,14 @@
 """Starts the parts of a server that use the machine: threads, files and sockets.
 
-Each function registers on ``stack`` how its part stops.
+Each function also arranges how its part stops.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import AsyncExitStack, closing
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.common.awaiting import within
@@ -20,12 +22,16 @@ from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.node_identity import NodeIdentity
-from caserver.server.keys.raft_keys import RaftKeys
+from caserver.server.keys.raft_keys import RaftKeys, StorageKeys
 from caserver.server.node import frames
+from caserver.server.node.receipts import Receipts
+from caserver.server.node.record_file import RecordFile
+from caserver.server.node.record_keeper import RecordKeeper
 from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.registry import all_providers
 from caserver.server.raft.ports import Seals
+from caserver.server.raft.storage.disk import PosixDisk
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
 from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
@@ -102,6 +108,24 @@ async def start_log(
     await log.start()
     stack.push_async_callback(stop)
     return log
+
+
+@asynccontextmanager
+async def kept_records(
+    data_dir: Path, log: RaftLog, receipts: Receipts, supervisor: Supervisor, *, keys: StorageKeys, clock: Clock
+) -> AsyncIterator[None]:
+    """Load the records of holders, and store them until the end of the context."""
+    with closing(PosixDisk(data_dir)) as disk:
+        keeper = RecordKeeper(log, receipts, RecordFile(disk, keys), clock=clock, workers=DetachedWorkers())
+        await keeper.load()
+        async with supervisor.running("records of holders", keeper.run):
+            yield
+            try:
+                await within(clock, LOG_STOP_MAX, keeper.save())
+            except TimeoutError:
+                end_at_once(
+                    "the records of holders were not stored: the disk of data_dir hangs; the agent ends at once"
+                )
 
 
 def channel_to_peers(config: AgentConfig, identity: NodeIdentity, log: RaftLog, *, connections: int) -> Channel:

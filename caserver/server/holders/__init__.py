@@ -3,21 +3,22 @@
 This room decides when a revocation may say "Revoked". A **holder** (``identity``) is a host, token, login or pod with a valid
 leaf of a service. It has one or more **processes** (``holding``), and is as far as the slowest of them.
 
-**The sources.** Those in memory are in ``records``; ``node.receipts`` passes them to the other servers, and
-``authority.upkeep.holder_facts`` stores what must outlast them all.
+**The sources.** The ``records`` are not in the log. ``node.receipts`` passes them to the other servers, and from level 5 on
+``node.record_keeper`` to the disk, so they outlast a restart of all servers. They are lost in a new cluster from a backup, and in an
+offline recovery. The state outlasts those, too; ``authority.upkeep.holder_facts`` keeps its failures and excusals up to date.
 
 ==============  ===========================================  ==========================================================
 Source          Proves                                       Lasts
 ==============  ===========================================  ==========================================================
-ledger          a leaf was issued, and who has sent its CSR  on disk, until its root is withdrawn
-stranded leaf   a holder was behind at a withdrawal          on disk, until that leaf expires
-``receipt``     a leaf was sent, also from a cache           while a server runs
-``tallies``     no leaf lacks a receipt                      while a server runs
-``reported``    which roots and which chain are in effect    while a server runs; a connected agent sends it again
-``attendance``  a process is connected; its services         while a server runs; a connected agent renews it
-``failures``    the last report of an agent was a failure    on disk, until its next report or the end of its leaf
-dismissal       an operator has declared a process gone      on disk, until its leaves expire
-skip            one revocation may go on without a process   on disk, until a restore or a further revocation
+ledger          a leaf was issued, and who has sent its CSR  in the state, until its root is withdrawn
+stranded leaf   a holder was behind at a withdrawal          in the state, until that leaf expires
+``receipt``     a leaf was sent, also from a cache           in the records, until that leaf expires
+``tallies``     no leaf lacks a receipt                      in the records, until those leaves expire
+``reported``    which roots and which chain are in effect    in the records; a connected agent sends it again
+``attendance``  a process is connected; its services         in the records; a contact ends when its server stops
+``failures``    the last report of an agent was a failure    in the state, until its next report or the end of its leaf
+dismissal       an operator has declared a process gone      in the state, until its leaves expire
+skip            one revocation may go on without a process   in the state, until a restore or a further revocation
 ==============  ===========================================  ==========================================================
 
 **Which source wins.**
@@ -27,7 +28,8 @@ skip            one revocation may go on without a process   on disk, until a re
 3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
 4. A call wins over an earlier dismissal, skip or shutdown (``excusals``). Silence changes nothing but the presence.
 5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
-6. A leaf without any holder makes the result unknown (``doubts``). No skip gets past that.
+6. A leaf without any holder makes the result unknown (``doubts``). No skip gets past that. The same holds for a leaf in the
+   cache of a server that has crashed: its last readers may have no receipts.
 
 **The way to a verdict.** Read the files in this order:
 

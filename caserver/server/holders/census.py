@@ -67,6 +67,7 @@ class Census(Doubts):
     has_transients: bool = False  # only the ledger knows of a leaf that ends with its process
     has_gaps: bool = False  # some live leaves have a holder that is not in ``holdings``, and may still report
     running_for: float = inf  # seconds in which holders could report
+    is_resumed: bool = False  # this server has started with the records on its disk
     remembered_from: float = inf  # index of the first leaf that the servers have in memory
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
     is_offer_read: bool = False  # another caserver has lately fetched the roots
@@ -82,6 +83,12 @@ class Census(Doubts):
         """Whether a running process may be missing, because it has not reported since the servers started."""
         is_unheard = any(not (each.has_receipt or each.reports) for each in self.holdings)
         return bool(is_unheard or self.lost or self.has_gaps or self.has_transients)
+
+    @property
+    def may_be_outdated(self) -> bool:
+        """Whether a process that has not reconnected may have booted or failed while no server ran."""
+        absent = (process.id for holding in self.holdings for process in holding.serving)
+        return self.is_resumed and (bool(self.gone) or any(absent))
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -350,7 +357,7 @@ class _Count:
         return {(service, holder.owner) for service, holder in (*self._latest, *self._recorded)}
 
     def _stand_ins(self) -> Iterator[LostReport]:
-        """Yield a report for each agent that only the ledger knows, so that a restart of all servers hides no stopped agent."""
+        """Yield a report for each agent that only the ledger knows, so that a loss of the records hides no stopped agent."""
         for (key, reporter), leaf in self._announced.items():
             report = LostReport.of(leaf, reporter)
             if withdrawn := self._withdrawn.get((key, reporter)):

@@ -75,7 +75,7 @@ def _times(state: CAState) -> dict[str, float]:
 def _outdated(times: Mapping[str, float], sightings: Collection[tuple[str, Sighting]], coverage: Coverage) -> Excusal:
     """Return the skips and dismissals that no longer count: their processes have called since, perhaps at another address.
 
-    Only the memory of the servers has that call, so a restart of all servers would revive them.
+    Only the records have that call, so a new cluster from a backup would revive them.
     """
     ended = {name for name, seen in sightings if seen.presence is Presence.CONNECTED or seen.called_at > times[name]}
     if coverage.is_whole:  # otherwise another server may know the missing processes
@@ -133,7 +133,7 @@ def _kept_roots(process: Process) -> tuple[str, ...]:
 def stranded_by(census: Census, root_ids: Collection[str]) -> Iterator[StrandedLeaf]:
     """Yield a leaf for each process that the ledger may no longer know after the withdrawal of these roots.
 
-    Without them, a restart of all servers would hide a holder that still accepts the thief.
+    Without them, a loss of the records would hide a holder that still accepts the thief.
     """
     going = {tag_of_id(root_id): root_id for root_id in root_ids}
     for holding in (*census.holdings, *census.gone):  # one that is gone may return

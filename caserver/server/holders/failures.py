@@ -1,6 +1,6 @@
 """Decides which reported failures the state keeps. Pure functions.
 
-An agent that fails and then stops cannot report again. Without these entries, a restart of all servers would turn it into
+An agent that fails and then stops cannot report again. Without these entries, a new cluster from a backup would turn it into
 a holder that is merely away, and ``-skip-away`` would cut off its program.
 """
 

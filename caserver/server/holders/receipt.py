@@ -1,4 +1,4 @@
-"""The record of who got a leaf. Servers keep receipts in memory, and ``census`` evaluates them."""
+"""The record of who got a leaf. ``records`` has the receipts, and ``census`` evaluates them."""
 
 from __future__ import annotations
 

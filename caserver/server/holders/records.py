@@ -1,7 +1,7 @@
 """The records of holders in the memory of one server: receipts, reports, tallies and presence.
 
 A read must not cause a log entry, so they are not replicated. All share one sequence of numbers, by which
-``node.receipts`` passes them on.
+``node.receipts`` passes them on, and ``node.record_keeper`` stores them.
 """
 
 from __future__ import annotations
@@ -96,6 +96,7 @@ class Records(ABC):
         )
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
+        self.is_resumed = False  # some records are from the disk
 
     def note(self, leaf: _Leaf, holder: str = "", *, cached: bool = False) -> None:
         """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""
@@ -252,7 +253,7 @@ class Records(ABC):
 
     async def _count(self, state: CAState, coverage: Coverage) -> Census:
         """Return the holders."""
-        found = Census(coverage=coverage)
+        found = Census(coverage=coverage, is_resumed=self.is_resumed)
         heard = coverage.heard
         self.presence.close_lapsed()
         now = epoch_seconds(self._clock)

@@ -31,7 +31,7 @@ SPARE = 0.0  # ``Receipt.first_at`` of a cached leaf that a rotation does not re
 def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int, servers: int, now: int) -> int:
     """Return how many leaves a rotation replaces. ``tallied`` live leaves are known to have had a receipt.
 
-    Receipts are lost when all servers stop. For leaves without a receipt, the hosts and tokens in the state give an estimate.
+    For leaves whose receipts are lost, the hosts and tokens in the state give an estimate.
     """
     receipts = [*receipts]
     # Pods renew at their own times.

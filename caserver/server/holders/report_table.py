@@ -1,7 +1,4 @@
-"""The reports of holders that a server knows. ``node.receipts`` numbers them with the receipts, and passes them on.
-
-Holders report again when they connect, so reports need no place on a disk.
-"""
+"""The reports of holders that a server knows. ``node.receipts`` numbers them with the receipts, and passes them on."""
 
 from __future__ import annotations
 

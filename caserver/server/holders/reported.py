@@ -1,4 +1,4 @@
-"""A holder's report on one service, as servers keep it in memory, and its comparison with the roots. Pure functions.
+"""A holder's report on one service, as servers keep it, and its comparison with the roots. Pure functions.
 
 ``apply`` must not use this module: certificates are parsed here.
 """
@@ -124,7 +124,7 @@ def end_of(report: Reported, former: Reported | None) -> int:
 
 
 class LostReport(Reported, frozen=True, array_like=True, gc=False):
-    """Stands in for the report of an agent that only the ledger knows, as after a restart of all servers."""
+    """Stands in for the report of an agent that only the ledger knows, as in a new cluster from a backup."""
 
     @classmethod
     def of(cls, leaf: Receipt, reporter: str) -> LostReport:

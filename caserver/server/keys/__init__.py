@@ -35,14 +35,14 @@ File                  Object                  Holder                What the hol
 ``audit_keys``        ``AuditKeys``           audit trail           make and check the MACs of lines
 ``node_identity``     ``NodeIdentity``        links to servers      make TLS contexts as this server
 ``https_ca``          ``HttpsCA``             API, federation       issue HTTPS certificates; sign the list of CAs
-``file_keys``         ``FileKeys``            Raft storage          make and check the MACs of one kind of file
+``file_keys``         ``FileKeys``            files in data_dir     make and check the MACs of one kind of file
 ``raft_keys``         ``RaftKeys``            Raft                  get ``FileKeys`` and a ``NodeIdentity``
 ``key_ids``           ``KeyIDs``              health, restores      read the public IDs of the secrets
 ``bundles``           sets of the above       leader, imports
 ====================  ======================  ====================  ==================================================
 
 **What leaves as text.** Three secrets do, because they are sent or shown: the tokens of a provider, the bootstrap secret, and
-the key of one HTTPS certificate. Raft gets the MAC keys of its own files as bytes.
+the key of one HTTPS certificate. The code for the files in data_dir gets their MAC keys as bytes.
 The keys of the expired leaves of a trial are sent, too, but they are no secret.
 An operator's key arrives as text, in a request, a settings file or a snapshot of Consul.
 

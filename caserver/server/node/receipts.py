@@ -1,7 +1,7 @@
 """The exchange of ``holders.records`` between servers.
 
 Each server passes all that it knows to the others: soon after it sent a leaf, when a server connects, before a census, and
-before it stops. So the records last while any server runs.
+before it stops. ``record_keeper`` does the same for the disk.
 """
 
 from __future__ import annotations
@@ -74,6 +74,7 @@ class Receipts(Records):
         self._leader = leader  # built later, from the handlers
         self._disturbances = Disturbances(log, clock)
         self._peers = defaultdict[str, _Peer](_Peer)
+        self.has_news = asyncio.Event()  # set whenever ``since`` may have another result
         self.handlers: Handlers = {ExchangeReceipts: self._answer}
 
     async def gather(self) -> None:
@@ -112,7 +113,21 @@ class Receipts(Records):
                 self._add(replace(each, cache="", at=self._next_time()))
         await self._exchange_with_all()
 
+    def since(self, number: int) -> ReceiptPage:
+        """Return all records above a number as one page."""
+        first = bisect_right(self._order, number, key=itemgetter(0))
+        page = self._receipt_page(self._order[first:], number, self._number, received=("", 0))
+        page = replace(page, tallies=tuple(self._tallies.after(number)), contacts=tuple(self.contacts_after(number)))
+        return self._with_reports(page, self._reports.after(number, self._number), with_notes=True)
+
+    def resume(self, page: ReceiptPage) -> None:
+        """Take a result of ``since`` from an earlier run of this server."""
+        self.is_resumed = True
+        self._merge_head(page)
+        self._merge_records(page)
+
     def _pass_on(self) -> None:
+        self.has_news.set()
         for peer in self._peers.values():
             peer.due.set()
 
@@ -161,27 +176,33 @@ class Receipts(Records):
         receipts, reports = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
         numbers = sorted(map(itemgetter(0), [*receipts, *reports, *contacts]))
         until = _with_few_services(contacts, numbers[PAGE - 1] if len(numbers) > PAGE else self._number)
-        more = until < self._number
-        plain, of_pods = self._current_receipts(receipts, until)
-        page = ReceiptPage(
-            process=self._process,
-            after=peer.sent,
-            until=until,
-            more=more,
-            receipts=plain,
-            received=(peer.process, peer.received),
-            floor=self._floor,
-            restore=self._latest_restore(),
-            pod_receipts=of_pods or UNSET,
-            signers=tuple(self._pods.signers.values()) or UNSET,
-        )
-        if not more and self._log.state.level >= TALLIES_LEVEL:  # tallies never precede the receipts that they count
+        page = self._receipt_page(receipts, peer.sent, until, received=(peer.process, peer.received))
+        if (
+            not page.more and self._log.state.level >= TALLIES_LEVEL
+        ):  # tallies never precede the receipts that they count
             peer.offered = self._number
             page = replace(page, tallies=tuple(self._tallies.after(peer.tallied)))
         release = self._log.leadership.releases.get(name)
         if is_current := (release.level if release else self._log.state.level) >= PRESENCE_LEVEL:
             page = replace(page, contacts=tuple(record for number, record in contacts if number <= until) or UNSET)
         return self._with_reports(page, reports, with_notes=is_current) if self._takes_reports else page
+
+    def _receipt_page(
+        self, numbered: Iterable[tuple[int, Receipt]], after: int, until: int, *, received: tuple[str, int]
+    ) -> ReceiptPage:
+        plain, of_pods = self._current_receipts(numbered, until)
+        return ReceiptPage(
+            process=self._process,
+            after=after,
+            until=until,
+            more=until < self._number,
+            receipts=plain,
+            received=received,
+            floor=self._floor,
+            restore=self._latest_restore(),
+            pod_receipts=of_pods or UNSET,
+            signers=tuple(self._pods.signers.values()) or UNSET,
+        )
 
     def _current_receipts(
         self, numbered: Iterable[tuple[int, Receipt]], until: int
@@ -226,13 +247,19 @@ class Receipts(Records):
             self._observe()
         peer.sent = page.received[1] if page.received[0] == self._process else 0
         peer.tallied = peer.sent if peer.sent == peer.offered else min(peer.tallied, peer.sent)
+        self.has_news.set()
+        self._merge_head(page)
+        if page.after <= peer.received:  # otherwise it is meant for the process before a restart
+            peer.received = max(peer.received, page.until)
+            self._merge_records(page)
+
+    def _merge_head(self, page: ReceiptPage) -> None:
         self._floor = max(self._floor, page.floor)
         for signer in page.signers or ():
             self._pods.add_signer(signer, self._clock.now().timestamp())
         self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))
-        if page.after > peer.received:  # meant for the process before a restart
-            return
-        peer.received = max(peer.received, page.until)
+
+    def _merge_records(self, page: ReceiptPage) -> None:
         now = self._clock.now().timestamp()
         for each in (*page.receipts, *(page.pod_receipts or ())):
             known = self._known.get((each.serial, each.holder))

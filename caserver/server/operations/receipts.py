@@ -15,7 +15,10 @@ TALLIES_LEVEL = 3
 
 
 class ReceiptPage(Answer, frozen=True):
-    """Receipts that the other server lacks. Each process numbers the receipts that it knows."""
+    """Receipts that the other server lacks. Each process numbers the receipts that it knows.
+
+    ``node.record_file`` stores such pages, so every later release must read them.
+    """
 
     process: str  # random ID of the sender; a restart changes it
     after: int  # the page has all receipts above this number
@@ -33,6 +36,12 @@ class ReceiptPage(Answer, frozen=True):
     offer_read_at: int | msgspec.UnsetType = msgspec.UNSET  # the same for the offer to another caserver
     noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # to release 0.5.0, as is the next one
     contacts: tuple[Attendance, ...] | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def latest(self) -> float:
+        """The highest ``Receipt.at`` among all its records."""
+        kinds = self.receipts, self.pod_receipts, self.reports, self.noted_reports, self.contacts
+        return max((record.at for records in kinds for record in records or ()), default=0.0)
 
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)

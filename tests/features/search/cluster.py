@@ -20,8 +20,10 @@ from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ReadRevocation
 from tests.contract.acl_world import MASTER, ON
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.assembled import agent_settings, assembled
 from tests.testkit.rigs.nodes import KEYRING, initial_configuration
+from tests.testkit.rigs.record_disk import record_keeper
 
 CA = "/v1/connect/ca"
 
@@ -69,7 +71,7 @@ class Cluster:
         assert self.state.level == level
 
     async def restart(self):
-        """Lose all that is only in memory."""
+        """Keep only the log."""
         self._server = assembled(
             self._log,
             keyring=KEYRING,
@@ -80,6 +82,14 @@ class Cluster:
             initial=initial_configuration(cluster_id=f"2a3b4c5d-1111-4222-8333-{self.entropy.bytes(6).hex()}"),
         )
         await self.elect()
+
+    async def restart_from_disk(self, *, is_crash):
+        disk = MemoryDisk()
+        if not is_crash:
+            await self._server.node.receipts.hand_over()
+        await record_keeper(self._server.node, disk).save()
+        await self.restart()
+        await record_keeper(self._server.node, disk).load()
 
     async def elect(self):
         self._log.become_leader()

@@ -144,9 +144,16 @@ async def _restore_into_new_cluster(world):
     world.note_restart()
 
 
-async def _restart(world):
+async def _lose_records(world):
     await world.cluster.restart()
     world.note_restart()
+
+
+async def _restart(world, *, is_crash):
+    _require(world.state.level >= 5)
+    await world.cluster.restart_from_disk(is_crash=is_crash)
+    world.is_resumed = True
+    world.may_lack_readers |= is_crash and bool(world.laptop.leaf)
 
 
 async def _pass_time(world, hours):
@@ -221,8 +228,10 @@ EVENTS = {
     "backup": Event(_back_up),
     "restore": Event(_restore),
     "restore into new cluster": Event(_restore_into_new_cluster),
-    "servers restart": Event(_restart),
-    "servers have just restarted": Event(_restart, is_sudden=True),
+    "servers restart": Event(partial(_restart, is_crash=False)),
+    "servers have just crashed": Event(partial(_restart, is_crash=True), is_sudden=True),
+    "records are lost": Event(_lose_records),
+    "records were just lost": Event(_lose_records, is_sudden=True),
     "election": Event(lambda world: world.cluster.elect(), is_sudden=True),
     "1 hour passes": Event(partial(_pass_time, hours=1)),
     "40 hours pass": Event(partial(_pass_time, hours=40)),  # agents renew; after twice this time, a leaf has expired

@@ -30,6 +30,8 @@ class _Outline:
             frozenset(map(self._of_leaf, world.promises.revoked)),
             len(world.root_ids),
             self._numbers(world.withdrawn_at_restart),
+            world.is_resumed,
+            world.may_lack_readers,
             world.is_rested,
             world.orders,
             world.has_settled,

@@ -180,7 +180,7 @@ async def _go_on(world):
     document = await world.cluster.revocation()
     if document is None or document["Fault"]:  # the root of a company has cross-signed a revoked root
         await EVENTS["revoke -all"].happen(world)
-    elif document["Unknown"] and world.laptop.leaf:
+    elif document["Unknown"] and world.may_lack_readers:
         await EVENTS["-force"].happen(world)
     else:
         await EVENTS["leader looks" if course_of(world.state) else "step by hand"].happen(world)

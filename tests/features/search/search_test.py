@@ -29,11 +29,11 @@ async def test_no_longer_story_breaks_a_rule(name):
 
 async def test_the_search_finds_that_level_4_forgets_a_host_that_is_cut_off():
     """Only level 5 stores the holders that a withdrawal leaves behind."""
-    situation = Situation.of("front goes away", "servers restart, -force, revoke by hand", level=4)
+    situation = Situation.of("front goes away", "records are lost, -force, revoke by hand", level=4)
 
     search = await Search(situation).run(3)
 
-    story = ("front goes away", "revoke by hand", "-force", "servers restart")
+    story = ("front goes away", "revoke by hand", "-force", "records are lost")
     for signal in ("doctor", "holders", "revoke"):
         assert search.faults[f"{signal} says OK, but front-1 accepts the thief"] == [story]
 
@@ -48,7 +48,7 @@ async def test_a_rewound_world_goes_on_like_one_without_the_detour():
     straight = await World.at_level(5)
     rewound = await World.at_level(5)
     checkpoint = Checkpoint(rewound)
-    await live(rewound, "cert", "front fails", "revoke -all", "-force", "40 hours pass", "servers restart")
+    await live(rewound, "cert", "front fails", "revoke -all", "-force", "40 hours pass", "records are lost")
     checkpoint.rewind()
 
     story = ("front goes away", "cert", "revoke -skip-away", "leader looks")

@@ -34,41 +34,41 @@ SITUATIONS = {
     "withdrawn": Situation.of("revoke, backup, leader looks, front fails, leader looks", ALL, quick=0, slow=2),
     "roots": Situation.of(
         "front goes away",
-        "revoke, -force, rotate, undo, distrust, withdraw, servers restart",
+        "revoke, -force, rotate, undo, distrust, withdraw, records are lost",
         quick=2,
         slow=3,
     ),
     "skips": Situation.of(
         "front goes away, revoke",
         "-skip-away, dismiss front, leader looks, front returns and fails, front returns and is slow, front goes away, "
-        "servers restart, revoke -service",
+        "records are lost, revoke -service",
         quick=3,
         slow=5,
     ),
     "failures": Situation.of(
         "front fails, revoke, backup, front goes away",
-        "-skip-away, servers restart, restore, restore into new cluster, front returns and is slow, front is repaired, "
+        "-skip-away, records are lost, restore, restore into new cluster, front returns and is slow, front is repaired, "
         "front goes away",
         quick=2,
         slow=4,
     ),
     "presence": Situation.of(
         "front is slow, db fails, revoke",
-        "-skip-away, leader looks, election, servers have just restarted, front goes away, db goes away, db is repaired",
+        "-skip-away, leader looks, election, records were just lost, front goes away, db goes away, db is repaired",
         quick=2,
         slow=4,
     ),
     "stops": Situation.of(
         "revoke",
         "leader looks, -skip-away, front stops its agent, front shuts down, front returns and is slow, "
-        "front is repaired, servers restart",
+        "front is repaired, records are lost",
         quick=2,
         slow=4,
     ),
     "unverified": Situation.of(
         "",
         "revoke, leader looks, -force, front loads nothing, front closes its port, front drops its service, "
-        "front loses its grant, servers restart",
+        "front loses its grant, records are lost",
         quick=3,
         slow=4,
     ),
@@ -80,13 +80,20 @@ SITUATIONS = {
     ),
     "repetitions": Situation.of(
         "revoke -service, leader looks, leader looks, command gives up",
-        "leader looks, command gives up, revoke -service, revoke -all, -hold, backup, restore, servers restart",
+        "leader looks, command gives up, revoke -service, revoke -all, -hold, backup, restore, records are lost",
         quick=2,
         slow=4,
     ),
     "cert": Situation.of(
         "cert, revoke",
-        "cert, leader looks, -skip-away, -force, dismiss laptop, dismiss unknown holders, servers restart",
+        "cert, leader looks, -skip-away, -force, dismiss laptop, dismiss unknown holders, records are lost",
+        quick=2,
+        slow=4,
+    ),
+    "restarts": Situation.of(
+        "cert, backup, revoke",
+        "servers restart, servers have just crashed, leader looks, -skip-away, restore, front fails, front goes away, "
+        "front shuts down, front returns and is slow",
         quick=2,
         slow=4,
     ),
@@ -98,7 +105,7 @@ SITUATIONS = {
     ),
     "expiry": Situation.of(
         "front fails, db goes away, 40 hours pass",
-        "revoke, -force, leader looks, rotate, 40 hours pass, front goes away, servers restart",
+        "revoke, -force, leader looks, rotate, 40 hours pass, front goes away, records are lost",
         quick=1,
         slow=3,
     ),
@@ -110,7 +117,7 @@ SITUATIONS = {
     ),
     "by-hand": Situation.of(
         "revoke by hand",
-        "step by hand, leader looks, -force, withdraw, front fails, front goes away, front is repaired, servers restart",
+        "step by hand, leader looks, -force, withdraw, front fails, front goes away, front is repaired, records are lost",
         quick=2,
         slow=5,
     ),

@@ -62,6 +62,8 @@ class World:
         self.has_settled_before = False  # the settle time had passed until then, so a timer that goes on is over
         self._step = None
         self.withdrawn_at_restart = frozenset()
+        self.is_resumed = False  # the servers have started with the records on their disks
+        self.may_lack_readers = False  # of a cached leaf
         self.backup = None
         self.is_rested = True  # otherwise the agents have had no time since the last event
 
@@ -131,6 +133,8 @@ class World:
     def note_restart(self):
         """Record that the servers have lost their memory."""
         self.withdrawn_at_restart = self.promises.withdrawn
+        self.is_resumed = False
+        self.may_lack_readers = bool(self.laptop.leaf)
         for holder in self.holders:
             holder.told = None
             holder.has_called = False

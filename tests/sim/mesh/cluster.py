@@ -38,8 +38,10 @@ from caserver.server.state.stored.model import CAState
 from tests.sim.loop import Process
 from tests.sim.mesh.clocks import MachineClock
 from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.doubles.token import MemoryModule, MemoryToken
 from tests.testkit.rigs.assembled import assembled
+from tests.testkit.rigs.record_disk import record_keeper
 
 if TYPE_CHECKING:
     from tests.sim.mesh.network import Transport
@@ -126,7 +128,7 @@ class Cluster:
         return result
 
     def restart(self) -> None:
-        """Kill the running servers at once, and start them again. They keep only their log."""
+        """Kill the running servers at once, and start them again."""
         running = [each for each in self.servers.values() if each.runs and not each.hangs]
         for each in running:
             each.kill()
@@ -144,6 +146,7 @@ class Cluster:
         self._world.witness.committed(None)
         for each in self.servers.values():
             each.log = None
+            each.disk = MemoryDisk()
             each.start()
 
 
@@ -154,6 +157,7 @@ class Server:
         self._world, self._cluster, self.name = world, cluster, name
         self.clock = MachineClock(world.loop)
         self.module = MemoryModule(cluster.token)
+        self.disk = MemoryDisk()  # without the log
         self.process: Process | None = None
         self.log: _Log | None = None
         self.is_isolated = False  # from the other servers; hosts still reach it
@@ -197,11 +201,17 @@ class Server:
         self._entrance = Entrance(
             self._front, (self.name, 8501), limits=Limits(99, 99, 5, b""), tls=None, exposed=False
         )
+        world.spawn(self.process, self._keep_records())
         for name, work in self._server.background.items():
             if name != "backups":  # the operator takes them
                 world.spawn(self.process, work())
         for work in world.parts.server_tasks:
             world.spawn(self.process, work(self.log, self.clock))
+
+    async def _keep_records(self) -> None:
+        keeper = record_keeper(self._server.node, self.disk, self._cluster.keyring)
+        await keeper.load()
+        await keeper.run()
 
     def kill(self) -> None:
         if self.runs:

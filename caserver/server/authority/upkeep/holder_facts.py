@@ -1,4 +1,4 @@
-"""Stores the facts about holders that must outlast the memory of all servers: failures, and calls that end an excusal.
+"""Stores the facts about holders that a backup must have: failures, and calls that end an excusal.
 
 The leader reads each new record once. Only a change causes a log entry, and only the call of an excused holder a census.
 """

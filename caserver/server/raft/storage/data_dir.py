@@ -24,7 +24,14 @@ from caserver.server.keys.file_keys import FileKeys, Unreadable
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import FIRST_INDEX, Entry
 from caserver.server.raft.ports import Disk
-from caserver.server.raft.storage.file_names import JOURNAL_FILE, LIVE_FILES, MARKER_FILE, OLD_ENDING, SNAPSHOT_FILE
+from caserver.server.raft.storage.file_names import (
+    HOLDERS_FILE,
+    JOURNAL_FILE,
+    LIVE_FILES,
+    MARKER_FILE,
+    OLD_ENDING,
+    SNAPSHOT_FILE,
+)
 from caserver.server.raft.storage.journal import REMEDY, Damaged, Journal, Owner, refuse_other_version, replace_file
 from caserver.server.raft.storage.snapshot_file import SNAPSHOT_MAGIC, Snapshot, SnapshotFile
 
@@ -157,6 +164,8 @@ class DataDir:
         if stored is not None and stored.node != node:  # it never had a vote, and its log belongs to the former name
             disk.replace(SNAPSHOT_FILE, None)  # first: a snapshot without a log is refused
             disk.replace(JOURNAL_FILE, None)
+        if stored is None:
+            disk.replace(HOLDERS_FILE, None)
         if (content := marker.encode(marker_keys)) != disk.read(MARKER_FILE):
             disk.replace(MARKER_FILE, content)
         return cls(disk, marker, keys, starting=True)
@@ -394,6 +403,7 @@ def overwrite(
     """Like ``install``, but neither read nor keep the former files."""
     marker, marker_keys = replace(marker, origin=entries[-1][1]), keys.for_file(MARKER_FILE)
     disk.replace(MARKER_FILE, replace(marker, importing=True).encode(marker_keys))
+    disk.replace(HOLDERS_FILE, None)
     SnapshotFile(disk, keys, lambda: marker.owner).write(snapshot)
     replace_file(disk, keys=keys, owner=marker.owner, entries=entries, term=term)
     disk.replace(MARKER_FILE, marker.encode(marker_keys))

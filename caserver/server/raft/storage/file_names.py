@@ -4,6 +4,7 @@ LOCK_FILE = "lock"
 MARKER_FILE = "node.json"
 JOURNAL_FILE = "raft.log"
 SNAPSHOT_FILE = "snapshot"
+HOLDERS_FILE = "holders.log"  # it has indexes of the log, so it must go when a new log begins
 FIRST_STATE = "restore.snap"  # a backup from `init -restore`, until the first start
 
 LIVE_FILES = (MARKER_FILE, JOURNAL_FILE, SNAPSHOT_FILE)

@@ -11,8 +11,8 @@ from caserver.server.internode.membership import Membership
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage import recovery, snapshot_file
-from caserver.server.raft.storage.data_dir import DataDir, Marker
-from caserver.server.raft.storage.file_names import JOURNAL_FILE, MARKER_FILE
+from caserver.server.raft.storage.data_dir import DataDir, Marker, install
+from caserver.server.raft.storage.file_names import HOLDERS_FILE, JOURNAL_FILE, MARKER_FILE
 from caserver.server.raft.storage.journal import REMEDY
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.raftlab import KEYRING, write_snapshot
@@ -80,6 +80,20 @@ class TestOrdinaryStarts:
             assert disk.read(JOURNAL_FILE) is None
 
         assert stored(disk.after_power_loss()) == Marker.of("n1", NAMES)
+
+    def test_the_records_of_holders_end_with_their_log(self) -> None:
+        continued = member()
+        emptied = MemoryDisk()
+        imported = member()
+        disks = continued, emptied, imported
+        for disk in disks:
+            disk.replace(HOLDERS_FILE, b"records")
+
+        started(continued)
+        started(emptied)
+        install(imported, Marker.of("n1", NAMES), keys=StorageKeys(KEYRING), snapshot=b"", entries=[LAST], term=2)
+
+        assert [disk.read(HOLDERS_FILE) for disk in disks] == [b"records", None, None]
 
     def test_the_marker_survives_a_power_loss(self) -> None:
         directory = started(member().after_power_loss())
