@@ -12,6 +12,7 @@ from tests.sim.mesh.operator import Backup
 from tests.sim.mesh.presence import EVERY, SHOWN_WITHIN
 from tests.sim.mesh.revocations import Result, TerminalClosed
 from tests.sim.mesh.verifiers import by_search
+from tests.testkit.doubles.memory_disk import MemoryDisk
 
 if TYPE_CHECKING:
     from tests.sim.mesh.world import World
@@ -159,6 +160,13 @@ def restart_servers_and_revoke(world: World) -> None:
     revoke_service_without_force(world)
 
 
+def lose_records_and_revoke(world: World) -> None:
+    """Only the log remains, as after an offline recovery."""
+    for server in world.cluster.servers.values():
+        server.disk = MemoryDisk()
+    restart_servers_and_revoke(world)
+
+
 def restore_and_revoke(world: World) -> None:
     world.chance.choice((restore, restore_into_new_cluster))(world)
     world.pass_time(world.chance.choice((4, 40)))
@@ -250,7 +258,7 @@ def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
 
 REVOCATIONS: tuple[Change, ...] = (
     *(revoke_host, revoke_service, revoke_host_without_force, revoke_service_without_force),
-    *(restart_servers_and_revoke, restore_and_revoke),
+    *(restart_servers_and_revoke, lose_records_and_revoke, restore_and_revoke),
     *(revoke_and_lose_terminal_and_leader, revoke_and_only_repair, revoke_and_skip_away),
 )
 CHANGES: tuple[Change, ...] = (

@@ -50,7 +50,7 @@ FLOOD = story(FORCES, reload_fails, liar(liars.makes_up_names), level=4)  # ther
 # The bug, a run that shows it, and the invariant that it breaks.
 FOUND = {
     "agents report what they have received": (REPAIR, "unharmed"),
-    "servers forget holders at a restart": (story(changes.restart_servers_and_revoke), "finishes"),
+    "servers forget holders at a restart": (story(changes.lose_records_and_revoke), "finishes"),
     "revoke succeeds before the last confirmation": (SKIP, "in effect"),
     "-force waits for a planned restart": (story(FORCES, liar(liars.restarts_never, "joined")), "bounded"),
     "one caller fills the list of holders": (FLOOD, "in effect"),
