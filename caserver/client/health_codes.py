@@ -155,6 +155,11 @@ CODES = {
         "A backup has reached 75% of the largest size that can be restored.",
         "delete unused hosts and tokens",
     ),
+    "HoldersNotStored": Code(
+        "This server cannot write its records of holders. If no server has stored them, some holders are unknown "
+        "after a restart of all servers.",
+        "check the free space and the permissions of data_dir; the server tries again every 30 seconds",
+    ),
     "HTTPSFilesRejected": Code(
         "A certificate, key or CA file for HTTPS is missing or unusable. The server keeps using the files that it "
         "loaded before, so it still trusts client CAs that you have removed.",

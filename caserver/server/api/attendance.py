@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 from caserver.errors import InvalidQuery
 from caserver.pki.effect_report import ANNOUNCED, REPORTER
+from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.freshness import refresh
@@ -22,6 +23,7 @@ async def attending(node: NodeView, call: Call, service: str = "") -> AsyncItera
     given = call.options.flags.get(REPORTER, "")
     reporter = given if ANNOUNCED.fullmatch(given) else ""
     if service:
+        check_service_name(service)  # a path may have bytes that no record can be encoded with
         reporter = reader_of(service)
     contacts = node.receipts.presence
     contacts.begin(holder, reporter)

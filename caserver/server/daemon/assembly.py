@@ -137,6 +137,7 @@ def assemble(
             *size_problems(log.state.acl),
             *omissions.problems(log.state),
             *secret_problems(),
+            *([("HoldersNotStored", receipts.storage_fault)] if receipts.storage_fault else []),
         )
         return (*trust_problems(log.state), *authority.degraded, *reach.problems, *audit.degraded, *stored, *https)
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
+from caserver.server.holders.announcements import announced_reports
 from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
 from caserver.server.holders.doubts import Doubts
@@ -38,7 +39,7 @@ from caserver.server.state.views.hosts import host_title
 
 # A few milliseconds of work. A leaf needs several turns of the leader's event loop, so longer steps would starve the fleet.
 _AT_ONCE = 200  # receipts, batches, reports or holders
-_HOLDERS_PER_SECOND = 2000  # of a pause, so that repeated censuses take 2 % of the time
+_HOLDERS_PER_SECOND = 2000  # holders that lengthen the pause by a second; repeated censuses then take 2 % of the time
 _PAUSE_MAX = 10.0  # seconds
 _NAMED_MAX = 3  # hosts in a reason
 
@@ -67,8 +68,7 @@ class Census(Doubts):
     has_transients: bool = False  # only the ledger knows of a leaf that ends with its process
     has_gaps: bool = False  # some live leaves have a holder that is not in ``holdings``, and may still report
     running_for: float = inf  # seconds in which holders could report
-    is_resumed: bool = False  # this server has started with the records on its disk
-    remembered_from: float = inf  # index of the first leaf that the servers have in memory
+    remembered_from: float = inf  # index of the first leaf that the records know
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
     is_offer_read: bool = False  # another caserver has lately fetched the roots
     under_active: Doubts = field(default_factory=Doubts)  # they will matter in the next change
@@ -83,12 +83,6 @@ class Census(Doubts):
         """Whether a running process may be missing, because it has not reported since the servers started."""
         is_unheard = any(not (each.has_receipt or each.reports) for each in self.holdings)
         return bool(is_unheard or self.lost or self.has_gaps or self.has_transients)
-
-    @property
-    def may_be_outdated(self) -> bool:
-        """Whether a process that has not reconnected may have booted or failed while no server ran."""
-        absent = (process.id for holding in self.holdings for process in holding.serving)
-        return self.is_resumed and (bool(self.gone) or any(absent))
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""
@@ -262,6 +256,7 @@ class _Count:
             self._transient.add(key)
         else:
             self._note_recorded(key, leaf, reporter)
+            self._processes.add_stored_call(service, holder, reporter, at)
 
     def _note_recorded(self, key: _Key, leaf: Receipt, reporter: str) -> None:
         for found in (self._recorded, *([self._recorded_old] if leaf.root_id != self._active else [])):
@@ -350,7 +345,21 @@ class _Count:
                 self._reports[report.service, holder].append(self._since_first_order(report, holder))
             if done % _AT_ONCE == 0:
                 yield
+        self._note_unreported(processes)
         self._note_transients()
+
+    def _note_unreported(self, reporters: Collection[tuple[str, Holder, str]]) -> None:
+        """Add a stand-in for each agent that has lost contact before its first report. Its receipt must not advance a change."""
+        leaves = self._processes.of_absent_agents(
+            leaf for key, leaf in self._latest.items() if key not in self._reports
+        )
+        for report in announced_reports(self._state.ledger, leaves):
+            holder = self._merged(report.holder)
+            if (
+                report.not_after > self._now
+                and (report.service, holder.at_any_address, report.reporter) not in reporters
+            ):
+                self._reports[report.service, holder].append(report)
 
     def _accounts_with_leaves(self) -> set[_Key]:
         """Return service and account of each holder with a leaf."""
@@ -374,7 +383,7 @@ class _Count:
                 ends = min(leaf.not_after, failure.not_after)
                 own = replace(leaf, holder=failure.holder, not_after=ends, index=0, at=min(leaf.at, failure.at))
                 report = LostReport.of(own, failure.reporter)
-                # An order from before the restart has not ended the failure, so the agent was still running then.
+                # An order from before the loss of the records has not ended the failure, so the agent was still running then.
                 if not (self._unannounced[key] >= self._census.remembered_from and report.yields_to_order(self._now)):
                     yield report
 

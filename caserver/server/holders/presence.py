@@ -68,10 +68,13 @@ class Coverage(Struct, frozen=True):
             return Sighting(Presence.AWAY, int(record.at), record.began_at)
         return Sighting(Presence.AWAY if lost_for >= GRACE else Presence.UNKNOWN, now - int(lost_for), record.began_at)
 
+    def has_had_time(self, sighting: Sighting, now: int) -> bool:
+        """Return whether a process could have called since the latest start, election or restore."""
+        return self.calm_for >= GRACE or now - self.calm_for < sighting.last_at <= now
+
     def checked(self, sighting: Sighting, now: int) -> Sighting:
         """Return a sighting that says "away" only if the process has had the chance to call."""
-        has_had_time = self.calm_for >= GRACE or now - self.calm_for < sighting.last_at <= now
-        if sighting.presence is not Presence.AWAY or (self.is_whole and has_had_time):
+        if sighting.presence is not Presence.AWAY or (self.is_whole and self.has_had_time(sighting, now)):
             return sighting
         return replace(sighting, presence=Presence.UNKNOWN)
 

@@ -5,7 +5,7 @@ Silence never ends a process, because programs outlast their agent.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -37,10 +37,24 @@ class Processes:
         self._failures = StoredFailures(state)
         self.sightings = Sightings()
         self.is_fleeting = False  # only a recent report shows that some process is connected
+        self._stored_calls = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
+        for failure in state.failures.values() if state.failures else ():
+            self.add_stored_call(failure.service, failure.holder, failure.reporter, failure.at)
 
     def add(self, record: Attendance) -> None:
         """Take the record of a contact."""
         self.sightings.add(record, self._caller(record.holder), self._coverage.of_record(record, self._now))
+
+    def add_stored_call(self, service: str, holder: str, reporter: str, at: float) -> None:
+        """Take a call that the state shows. A crash may have lost its record, and kept an earlier shutdown or list of services."""
+        key = service, self._caller(holder).at_any_address, reporter
+        self._stored_calls[key] = max(at, self._stored_calls.get(key, at))
+
+    def of_absent_agents(self, leaves: Iterable[Receipt]) -> list[Receipt]:
+        """Return those leaves whose holders have a named process that is out of contact."""
+        named = self.sightings.named.items()
+        absent = {caller for (caller, _), sighting in named if sighting.presence is not Presence.CONNECTED}
+        return [leaf for leaf in leaves if self._caller(leaf.holder).at_any_address in absent] if absent else []
 
     def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
         """Return the process of a holder that does not report."""
@@ -71,7 +85,8 @@ class Processes:
         listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
         if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
             listing = None
-        is_unlisted = bool(listing and report.at < listing.listed_at and report.service not in listing.services)
+        served_at = max(report.at, self._stored_calls.get((report.service, caller.at_any_address, report.reporter), 0))
+        is_unlisted = bool(listing and served_at < listing.listed_at and report.service not in listing.services)
         # A single run may share its name with an agent that has other services. It is a process of its own.
         is_apart = is_unlisted and report.is_last and note_of(report) != Note.SHUTS_DOWN
         if is_apart:  # only a leaf of its service shows that it has called again
@@ -82,6 +97,8 @@ class Processes:
             contacts = self.sightings.named.get((caller.at_any_address, reporter))
         if not (listing or report.is_last) and (unnamed := self.sightings.of_unnamed(caller, is_latest=is_latest)):
             contacts = unnamed.joined(contacts)
+        if served_at > report.at:
+            contacts = Sighting(Presence.AWAY, int(served_at), served_at).joined(contacts)
         process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
         if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)
@@ -92,7 +109,10 @@ class Processes:
     def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
         last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))
         if report.is_last and not (contacts and contacts.called_at > report.at):
-            return replace(last, presence=Presence.GONE) if note_of(report) == Note.SHUTS_DOWN else last
+            if note_of(report) != Note.SHUTS_DOWN:
+                return last
+            is_sure = self._coverage.has_had_time(last, self._now)  # it may have booted while no server answered
+            return replace(last, presence=Presence.GONE if is_sure else Presence.UNKNOWN)
         sighting = last.joined(contacts)
         is_recent = abs(self._now - report.seen_at) < LINGER and not isinstance(report, LostReport)
         if is_recent and sighting.presence is not Presence.CONNECTED:

@@ -96,7 +96,7 @@ class Records(ABC):
         )
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
-        self.is_resumed = False  # some records are from the disk
+        self.storage_fault = ""  # why the last write of these records has failed
 
     def note(self, leaf: _Leaf, holder: str = "", *, cached: bool = False) -> None:
         """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""
@@ -253,7 +253,7 @@ class Records(ABC):
 
     async def _count(self, state: CAState, coverage: Coverage) -> Census:
         """Return the holders."""
-        found = Census(coverage=coverage, is_resumed=self.is_resumed)
+        found = Census(coverage=coverage)
         heard = coverage.heard
         self.presence.close_lapsed()
         now = epoch_seconds(self._clock)

@@ -18,7 +18,7 @@ from sys import intern
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, Entropy
+from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
 from caserver.server.holders.attendance import Attendance
@@ -122,9 +122,10 @@ class Receipts(Records):
 
     def resume(self, page: ReceiptPage) -> None:
         """Take a result of ``since`` from an earlier run of this server."""
-        self.is_resumed = True
+        # A clock that is ahead drops valid receipts of this hour. Their tally would then hide that loss.
+        hour = epoch_seconds(self._clock) // HOUR
         self._merge_head(page)
-        self._merge_records(page)
+        self._merge_records(replace(page, tallies=tuple(tally for tally in page.tallies or () if tally.hour > hour)))
 
     def _pass_on(self) -> None:
         self.has_news.set()

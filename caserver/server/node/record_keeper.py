@@ -16,12 +16,11 @@ from caserver.common.awaiting import first
 from caserver.common.environment import Clock, Workers
 from caserver.server.node.receipts import Receipts
 from caserver.server.node.record_file import RecordFile
-from caserver.server.operations.receipts import ReceiptPage
 from caserver.server.raft.ports import Leadership
 from caserver.server.raft.storage.file_names import HOLDERS_FILE
 from caserver.server.state.log import Log
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
-from caserver.server.state.stored.model import HOUR, CAState
+from caserver.server.state.stored.model import CAState
 
 PAUSE = 1.0  # seconds between two writes; a crash of all servers can lose the records of this time
 RETRY = 30.0  # seconds after a failed write
@@ -40,16 +39,16 @@ class RecordKeeper:
         self._workers = workers
         self._turn = asyncio.Lock()
         self._saved = receipts.since(receipts.number)  # the next page, if nothing changes after the last write
-        self._has_failed = False
+        self._has_loaded = False
 
     async def load(self) -> None:
         """Take the records of the last run. A file that cannot be trusted is ignored."""
         try:
             pages = await self._workers.run(self._file.read)
-            self._check_times(pages)
         except (OSError, ValueError) as exc:
             _log.warning("ignoring the stored records of holders", file=HOLDERS_FILE, error=str(exc))
             return
+        self._has_loaded = bool(pages)
         for page in pages:
             self._receipts.resume(page)
 
@@ -59,25 +58,25 @@ class RecordKeeper:
             seen = self._occasion(self._log.state, self._log.leadership)
             self._receipts.has_news.clear()
             await self.save()
-            await self._clock.sleep(RETRY if self._has_failed else PAUSE)
-            if not self._has_failed:
+            await self._clock.sleep(RETRY if self._receipts.storage_fault else PAUSE)
+            if not self._receipts.storage_fault:
                 await first(self._receipts.has_news.wait(), self._log.changed(self._occasion, seen))
 
     async def save(self) -> None:
         """Write the records that the file lacks. After a failure, remove the file: it would be outdated at the next start."""
-        if self._log.state.level < PRESENCE_LEVEL and not self._receipts.is_resumed:  # the log may not be applied yet
+        if self._log.state.level < PRESENCE_LEVEL and not self._has_loaded:  # the log may not be applied yet
             return
         async with self._turn:
             try:
                 await self._write()
             except (OSError, ValueError) as exc:
-                if not self._has_failed:
+                if not self._receipts.storage_fault:
                     _log.warning("the records of holders cannot be stored", file=HOLDERS_FILE, error=str(exc))
-                self._has_failed = True
+                self._receipts.storage_fault = f"{HOLDERS_FILE} in data_dir cannot be written: {exc}"
                 with suppress(OSError):
                     await self._workers.run(self._file.remove)
             else:
-                self._has_failed = False
+                self._receipts.storage_fault = ""
 
     async def _write(self) -> None:
         saved = self._receipts.since(self._receipts.number)
@@ -90,8 +89,3 @@ class RecordKeeper:
     def _occasion(self, state: CAState, _leadership: Leadership) -> object:
         """Select what makes a write necessary, apart from new records."""
         return state.level, state.restored_index, self._file.key_id
-
-    def _check_times(self, pages: list[ReceiptPage]) -> None:
-        """Each new record gets a later time than all known ones, so the time of a wrong clock would stay for ever."""
-        if any(page.latest > self._clock.now().timestamp() + HOUR for page in pages):
-            raise ValueError("its times are in the future; a clock is wrong, or was wrong")

@@ -37,12 +37,6 @@ class ReceiptPage(Answer, frozen=True):
     noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # to release 0.5.0, as is the next one
     contacts: tuple[Attendance, ...] | msgspec.UnsetType = msgspec.UNSET
 
-    @property
-    def latest(self) -> float:
-        """The highest ``Receipt.at`` among all its records."""
-        kinds = self.receipts, self.pod_receipts, self.reports, self.noted_reports, self.contacts
-        return max((record.at for records in kinds for record in records or ()), default=0.0)
-
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)
 class ExchangeReceipts(Request[ReceiptPage], frozen=True):

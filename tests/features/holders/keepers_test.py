@@ -5,6 +5,9 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper
+from caserver.server.holders.census import Census
+from caserver.server.holders.excusals import Excused
+from caserver.server.holders.presence import Coverage
 from tests.contract.acl_world import put
 from tests.contract.revoking import Agent, read
 from tests.features.holders.failures_test import restart
@@ -107,3 +110,12 @@ async def test_a_client_of_another_service_does_not_end_a_dismissal(fleet):
     await fleet.stop(await fleet.holder("api", web.token, web.id))
 
     assert [holder["Service"] for holder in (await fleet.survey())["Blockers"]["Named"]] == ["api"]
+
+
+@pytest.mark.parametrize("is_whole", [False, True])
+async def test_only_a_census_of_all_servers_ends_the_dismissal_of_a_missing_process(fleet, is_whole):
+    await dismissed_agent(fleet)
+
+    excused = Excused.of(fleet.state, Census(coverage=Coverage(is_whole=is_whole)))
+
+    assert bool(excused.outdated.ids) == is_whole

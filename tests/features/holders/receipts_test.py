@@ -218,3 +218,25 @@ async def test_the_end_of_a_name_reaches_the_other_server_unless_a_process_has_t
         report("n2", "b", "first")
 
         assert await counted("n1") == {("b", "first"), *[("a", "second")] * is_taken}
+
+
+async def test_tallies_do_not_precede_their_receipts():
+    async with cluster() as world:
+        servers = Servers(world, most=10 * PAGE)
+        servers.send("n2", LOOP, *["web"] * (PAGE + 1))
+
+        page = await servers.ask("n2", Caller(source="n1"), ExchangeReceipts(servers.tables["n1"].since(0)))
+
+        assert page.more
+        assert not page.tallies
+
+
+async def test_upgraded_servers_exchange_contacts_below_level_5():
+    async with cluster(4) as world:
+        servers = Servers(world)
+        world.leader_log.releases = {**world.leader_log.releases, "n1": Release("1.0", 5)}
+        servers.tables["n2"].presence.begin(LOOP, "agent")
+
+        await servers.exchange()
+
+        assert (world.log.state.level, len(servers.tables["n1"].contacts_after(0))) == (4, 1)

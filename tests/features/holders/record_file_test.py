@@ -10,7 +10,6 @@ from structlog.testing import capture_logs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node.record_keeper import PAUSE, RETRY
 from caserver.server.raft.storage.file_names import HOLDERS_FILE
-from caserver.server.state.stored.model import HOUR
 from tests.features.holders.receipts_test import Servers, cluster
 from tests.features.search.cluster import meanwhile
 from tests.testkit.doubles.memory_disk import MemoryDisk
@@ -171,10 +170,31 @@ async def test_a_failed_write_removes_the_outdated_file_and_is_repeated(machine)
     assert [line["event"] for line in lines].count("the records of holders cannot be stored") == 1
 
 
-@pytest.mark.parametrize(("ahead", "kept"), [(HOUR - 1, "a"), (HOUR + 1, "")])
-async def test_a_restart_ends_the_times_of_a_clock_that_was_far_ahead(machine, ahead, kept):
+async def test_a_start_without_a_file_gives_no_warning(machine):
+    with capture_logs() as lines:
+        await machine.keeper.load()
+
+    assert lines == []
+
+
+async def test_a_full_disk_gets_no_write_until_the_retry(machine):
+    machine.failing = ("replace",)
+
+    async with meanwhile(machine.keeper.run()):
+        machine.failing = ()
+        await machine.clock.advance(RETRY - 1)
+        assert machine.content is None
+        await machine.clock.advance(1)
+        assert machine.content
+
+
+async def test_a_loaded_file_stays_up_to_date_before_the_log_shows_level_5(machine):
     await machine.store("a")
+    async with cluster(4) as world:
+        starting = Machine(world)
+        starting.disk.replace(HOLDERS_FILE, machine.content)
+        await starting.keeper.load()
 
-    machine.clock.set_wall(-ahead)
+        await starting.store("b")
 
-    assert await machine.holders() == kept
+        assert await starting.holders() == "ab"

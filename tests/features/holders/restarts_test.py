@@ -1,11 +1,14 @@
 """Each kind of holder stays known when all servers stop, because they keep their records on disk."""
 
+import errno
+
 import pytest
 
 from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.pods import Pod
-from tests.contract.acl_world import get
-from tests.contract.revoking import read
+from caserver.server.state.stored.model import HOUR
+from tests.contract.acl_world import get, put
+from tests.contract.revoking import REPORT, Agent, read
 from tests.features.holders import presence_test
 from tests.features.holders.receipts_test import record_leaves
 from tests.features.revocation.api_test import restore, save
@@ -16,15 +19,24 @@ from tests.testkit.rigs.record_disk import record_keeper
 fleet = presence_test.fleet
 
 
-async def restart(fleet, *, is_crash=False, pause=QUIET):
-    node = fleet.world.node
+async def stored(fleet):
     disk = MemoryDisk()
-    if not is_crash:
-        await node.receipts.hand_over()
-    await record_keeper(node, disk).save()
+    await record_keeper(fleet.world.node, disk).save()
+    return disk.after_power_loss()
+
+
+async def start_from(fleet, disk, *, pause=QUIET, clock_error=0):
     fleet.restart_servers()
-    await record_keeper(node, disk.after_power_loss()).load()
+    fleet.world.clock.set_wall(clock_error)
+    await record_keeper(fleet.world.node, disk).load()
+    fleet.world.clock.set_wall(-clock_error)
     await fleet.pass_time(pause)
+
+
+async def restart(fleet, *, is_crash=False, pause=QUIET):
+    if not is_crash:
+        await fleet.world.node.receipts.hand_over()
+    await start_from(fleet, await stored(fleet), pause=pause)
 
 
 async def blockers(fleet):
@@ -104,17 +116,97 @@ async def test_a_contact_from_the_disk_does_not_count_as_connected(fleet):
     assert (await fleet.presence())["web-1"] == "away"
 
 
-@pytest.mark.parametrize("before", ["shuts down", "stops", "runs"])
-async def test_the_next_step_waits_for_agents_that_may_have_changed_while_no_server_ran(fleet, before):
+@pytest.mark.parametrize("event", ["restart", "election"])
+async def test_a_machine_that_may_have_booted_meanwhile_gets_time_to_reconnect(fleet, event):
     web = await fleet.checked("web-1")
+    await web.report(is_last=True, shuts_down=True)
+    await fleet.stop(web)
+
+    if event == "restart":
+        await restart(fleet, pause=1)
+    else:
+        fleet.world.log.become_leader()
+        await fleet.pass_time(1)
     await fleet.finish(host="shop-1")
+
+    assert await fleet.run_for(30) is None
+    assert (await fleet.presence())["web-1"] == "unknown"
+    assert "Reconnecting" in [wait["Cause"] for wait in (await fleet.status())["Waits"]]
+    assert await fleet.run_for(30) is not None
+
+
+@pytest.mark.parametrize("later", ["order", "failure"])
+@pytest.mark.parametrize("excuse", ["shutdown", "dropped service"])
+async def test_a_later_call_in_the_state_wins_over_an_outdated_file(fleet, excuse, later):
+    web = await fleet.checked("web-1")
+    if excuse == "shutdown":
+        await web.report(is_last=True, shuts_down=True)
+    else:
+        await put(fleet.world, REPORT, {"Reporter": web.reporter, "Services": [], "Configured": []}, web.token)
+    await fleet.stop(web)
+    assert await blockers(fleet) == ([], False)
+    outdated = await stored(fleet)
+    await (web.renew() if later == "order" else web.report(Obstacle="CommandFailed"))
+    await fleet.pass_time(1)
+
+    await start_from(fleet, outdated)
+
+    assert await blockers(fleet) == (["host web-1"], False)
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+async def test_an_agent_that_is_away_before_its_first_report_is_awaited(fleet, has_restarted):
+    await fleet.finish(host="shop-1")
+    host = await fleet.host("web-1")
+    fleet.holders.remove(host)
+    read(await Agent(**vars(host)).renew())
     read(await fleet.ask({"hold": ""}))
-    await fleet.pass_time(QUIET)
-    if before != "runs":
-        await web.report(is_last=True, shuts_down=before == "shuts down")
-        await fleet.stop(web)
 
-    await restart(fleet, pause=10)
+    await (restart(fleet, is_crash=True) if has_restarted else fleet.pass_time(QUIET))
+    await fleet.finish()
 
-    waits = [(wait["Cause"], wait["Seconds"]) for wait in (await fleet.status())["Waits"]]
-    assert waits == ([] if before == "runs" else [("Reconnecting", 30)])
+    assert await fleet.run_for(100, step=5) is None
+    assert names((await fleet.status())["Blockers"]) == [("host web-1", "Away")]
+    await fleet.finish("skip-away")
+    assert await fleet.run_for(100) is not None
+
+
+@pytest.mark.parametrize("hours", [-1000, 72, 1000])
+async def test_a_wrong_clock_at_the_start_hides_no_agent(fleet, hours):
+    await fleet.stop(await fleet.checked("web-1"))
+
+    await start_from(fleet, await stored(fleet), clock_error=hours * HOUR)
+
+    assert await blockers(fleet) == (["host web-1"], False)
+
+
+async def test_a_clock_that_is_behind_at_the_start_loses_no_record(fleet):
+    await fetch_by_hand(fleet)
+
+    await start_from(fleet, await stored(fleet), clock_error=-1000 * HOUR)
+
+    assert await blockers(fleet) == (["laptop"], True)
+
+
+async def test_a_query_for_a_name_that_is_no_text_makes_no_record(fleet):
+    await fetch_by_hand(fleet)
+    assert (await get(fleet.world, "/v1/agent/connect/ca/leaf/%ff?index=1")).status == 400
+
+    await restart(fleet)
+
+    assert await blockers(fleet) == (["laptop"], False)
+
+
+async def test_a_server_is_degraded_while_it_cannot_store_its_records(fleet):
+    errors = [OSError(errno.ENOSPC, "No space left on device")]
+
+    def fail_once(_operation, _name):
+        if errors:
+            raise errors.pop()
+
+    keeper = record_keeper(fleet.world.node, MemoryDisk(before_change=fail_once))
+
+    await keeper.save()
+    assert "HoldersNotStored" in await fleet.codes()
+    await keeper.save()
+    assert "HoldersNotStored" not in await fleet.codes()

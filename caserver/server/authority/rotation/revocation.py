@@ -80,7 +80,9 @@ from caserver.server.state.views.partner_views import unconfirmed_rotation
 
 _SHOWN_MAX = 64  # characters of an unknown name
 # Seconds between two looks of the leader. They grow with the time that a step has taken, and with the cost of a census.
-_PAUSE_MIN, _PAUSE_BLOCKED, _PAUSE_MAX = 0.25, 4.0, 10.0
+_PAUSE_MIN = 0.25
+_PAUSE_BLOCKED = 4.0
+_PAUSE_FAILED = 10.0
 _PAUSE_SHARE = 0.04
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
 _NEW_FILE = (
@@ -140,7 +142,7 @@ class Revocations:
                 seen = occasion_of(self._log.state)
                 await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
             else:
-                await self._clock.sleep(_PAUSE_MAX)
+                await self._clock.sleep(_PAUSE_FAILED)
 
     async def look(self) -> bool:
         """Take the steps that the leader may take by itself now; return False if that has failed."""

@@ -113,7 +113,7 @@ def judge(
 
 def _reconnection(census: Census, evidence: Evidence) -> Wait:
     """Return the time that agents get after a start, an election or a restore, while one may be missing for that reason."""
-    starting = GRACE - census.running_for if census.awaits_reports or census.may_be_outdated else 0
+    starting = GRACE - census.running_for if census.awaits_reports else 0
     is_unsure = any(finding.presence == Presence.UNKNOWN for finding in evidence.behind)
     seconds = max(0, starting, census.coverage.known_in if is_unsure else 0)
     return Wait(Cause.RECONNECTING, ceil(seconds), "agents get time to reconnect after a change among the servers")
