@@ -68,6 +68,7 @@ class Census(Doubts):
     has_transients: bool = False  # only the ledger knows of a leaf that ends with its process
     has_gaps: bool = False  # some live leaves have a holder that is not in ``holdings``, and may still report
     running_for: float = inf  # seconds in which holders could report
+    records_began_at: float = 0.0  # epoch seconds; when the servers have last started without any records
     remembered_from: float = inf  # index of the first leaf that the records know
     is_bundle_read: bool = False  # a program has lately fetched the SPIFFE bundle
     is_offer_read: bool = False  # another caserver has lately fetched the roots
@@ -268,11 +269,15 @@ class _Count:
             self._first_orders[key, reporter] = min(leaf.at, self._first_orders.get((key, reporter), inf))
 
     def note_nameless(self) -> None:
-        """Note the leaves without a known holder, unless an operator has dismissed their holders since."""
+        """Note the leaves without a known holder, unless an operator has dismissed their holders since.
+
+        A later loss of the records ends that dismissal: it must not cover holders that still had names at its time.
+        """
         for (service, root_id), batches in self._nameless.items():
             last = max(batches, key=attrgetter("index"))
             times = last.not_before, max(batch.not_after for batch in batches)
-            leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, last.issued_at)
+            at = max(last.issued_at, self._census.records_began_at)
+            leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, at)
             if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is not None:
                 self._census.nameless.append(holding)
                 self._note_unknown(service, last)

@@ -96,6 +96,7 @@ class Records(ABC):
         )
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
+        self._began_at = clock.now().timestamp()  # as in ``ReceiptPage``
         self.storage_fault = ""  # why the last write of these records has failed
 
     def note(self, leaf: _Leaf, holder: str = "", *, cached: bool = False) -> None:
@@ -253,7 +254,7 @@ class Records(ABC):
 
     async def _count(self, state: CAState, coverage: Coverage) -> Census:
         """Return the holders."""
-        found = Census(coverage=coverage)
+        found = Census(coverage=coverage, records_began_at=self._began_at)
         heard = coverage.heard
         self.presence.close_lapsed()
         now = epoch_seconds(self._clock)

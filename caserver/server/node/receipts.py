@@ -117,7 +117,8 @@ class Receipts(Records):
         """Return all records above a number as one page."""
         first = bisect_right(self._order, number, key=itemgetter(0))
         page = self._receipt_page(self._order[first:], number, self._number, received=("", 0))
-        page = replace(page, tallies=tuple(self._tallies.after(number)), contacts=tuple(self.contacts_after(number)))
+        tallies = tuple(self._tallies.after(number))
+        page = replace(page, tallies=tallies, contacts=tuple(self.contacts_after(number)), began_at=self._began_at)
         return self._with_reports(page, self._reports.after(number, self._number), with_notes=True)
 
     def resume(self, page: ReceiptPage) -> None:
@@ -185,7 +186,8 @@ class Receipts(Records):
             page = replace(page, tallies=tuple(self._tallies.after(peer.tallied)))
         release = self._log.leadership.releases.get(name)
         if is_current := (release.level if release else self._log.state.level) >= PRESENCE_LEVEL:
-            page = replace(page, contacts=tuple(record for number, record in contacts if number <= until) or UNSET)
+            within = tuple(record for number, record in contacts if number <= until)
+            page = replace(page, contacts=within or UNSET, began_at=self._began_at)
         return self._with_reports(page, reports, with_notes=is_current) if self._takes_reports else page
 
     def _receipt_page(
@@ -256,6 +258,7 @@ class Receipts(Records):
 
     def _merge_head(self, page: ReceiptPage) -> None:
         self._floor = max(self._floor, page.floor)
+        self._began_at = min(self._began_at, page.began_at or self._began_at)
         for signer in page.signers or ():
             self._pods.add_signer(signer, self._clock.now().timestamp())
         self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))

@@ -34,8 +34,9 @@ class ReceiptPage(Answer, frozen=True):
     reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as are the next
     bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
     offer_read_at: int | msgspec.UnsetType = msgspec.UNSET  # the same for the offer to another caserver
-    noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # to release 0.5.0, as is the next one
+    noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # to release 0.5.0, as are the next
     contacts: tuple[Attendance, ...] | msgspec.UnsetType = msgspec.UNSET
+    began_at: float | msgspec.UnsetType = msgspec.UNSET  # start of the earliest process that has passed its records on
 
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=2)

@@ -240,3 +240,14 @@ async def test_upgraded_servers_exchange_contacts_below_level_5():
         await servers.exchange()
 
         assert (world.log.state.level, len(servers.tables["n1"].contacts_after(0))) == (4, 1)
+
+
+async def test_a_server_that_starts_empty_learns_how_far_back_the_records_reach():
+    async with cluster(5) as world:
+        servers = Servers(world)
+        began_at = world.clock.now().timestamp()
+        await world.clock.advance(10)
+
+        servers.restart("n1")
+
+        assert (await servers.tables["n1"].census(world.log.state, always=True)).records_began_at == began_at

@@ -210,3 +210,18 @@ async def test_a_server_is_degraded_while_it_cannot_store_its_records(fleet):
     assert "HoldersNotStored" in await fleet.codes()
     await keeper.save()
     assert "HoldersNotStored" not in await fleet.codes()
+
+
+async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_record_is_lost_later(fleet):
+    await fetch_by_hand(fleet)
+    await restart(fleet, is_crash=True)
+    read(await fleet.dismiss(name="unknown holders"))
+    await fleet.pass_time(1)
+
+    await restart(fleet)
+    assert await blockers(fleet) == (["laptop"], False)
+    await start_from(fleet, MemoryDisk())
+    assert await blockers(fleet) == ([], True)
+
+    read(await fleet.dismiss(name="unknown holders"))
+    assert await blockers(fleet) == ([], False)
