@@ -23,7 +23,7 @@ async def attending(node: NodeView, call: Call, service: str = "") -> AsyncItera
     given = call.options.flags.get(REPORTER, "")
     reporter = given if ANNOUNCED.fullmatch(given) else ""
     if service:
-        check_service_name(service)  # a path may have bytes that no record can be encoded with
+        check_service_name(service)  # a name that is not valid UTF-8 can be neither sent nor stored
         reporter = reader_of(service)
     contacts = node.receipts.presence
     contacts.begin(holder, reporter)

@@ -30,7 +30,8 @@ skip            one revocation may go on without a process   in the state, until
    Silence changes nothing but the presence.
 5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
 6. A leaf without any holder makes the result unknown (``doubts``). No skip gets past that. The same holds for a leaf in the
-   cache of a server that has crashed: its last readers may have no receipts.
+   cache of a server that has crashed: its last readers may have no receipts. A loss of the records ends a dismissal of
+   unknown holders.
 
 **The way to a verdict.** Read the files in this order:
 

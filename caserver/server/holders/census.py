@@ -148,11 +148,12 @@ class _Count:
         self._active: str = state.active_root.id if state.active_root else ""
         self._listed = {root.id for root in state.roots}
         self._renamed = successors(state.acl)
-        self._processes = Processes(state, census.coverage, self._renamed, now)
+        self._processes = Processes(state, census.coverage, self._renamed, now, census.records_began_at)
         self._remembered = set[tuple[_Key, int]]()  # with the index of each leaf under a root that has left
         self._holders: dict[str, Holder] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         self._latest = dict[_Key, Receipt]()
+        self._ordered = list[Receipt]()  # all held leaves that are not from a cache
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
@@ -178,6 +179,8 @@ class _Count:
             is_over = each.not_after <= self._now and each.root_id != active  # an earlier leaf may live longer
             if each.is_held and not (is_over or isinstance(each, PodReceipt)) and each.at >= latest.get(key, each).at:
                 latest[key] = each
+            if each.is_held and not each.cache:
+                self._ordered.append(each)
             if each.is_held and each.root_id == active:
                 self._arrived[key] = min(each.first_at, self._arrived.get(key, each.first_at))
             if done % _AT_ONCE == 0:
@@ -269,15 +272,11 @@ class _Count:
             self._first_orders[key, reporter] = min(leaf.at, self._first_orders.get((key, reporter), inf))
 
     def note_nameless(self) -> None:
-        """Note the leaves without a known holder, unless an operator has dismissed their holders since.
-
-        A later loss of the records ends that dismissal: it must not cover holders that still had names at its time.
-        """
+        """Note the leaves without a known holder, unless an operator has dismissed their holders since."""
         for (service, root_id), batches in self._nameless.items():
             last = max(batches, key=attrgetter("index"))
             times = last.not_before, max(batch.not_after for batch in batches)
-            at = max(last.issued_at, self._census.records_began_at)
-            leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, at)
+            leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, last.issued_at)
             if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is not None:
                 self._census.nameless.append(holding)
                 self._note_unknown(service, last)
@@ -350,20 +349,26 @@ class _Count:
                 self._reports[report.service, holder].append(self._since_first_order(report, holder))
             if done % _AT_ONCE == 0:
                 yield
-        self._note_unreported(processes)
+        yield from self._read_unreported(processes)
         self._note_transients()
 
-    def _note_unreported(self, reporters: Collection[tuple[str, Holder, str]]) -> None:
+    def _read_unreported(self, reporters: set[tuple[str, Holder, str]]) -> Iterator[None]:
         """Add a stand-in for each agent that has lost contact before its first report. Its receipt must not advance a change."""
-        leaves = self._processes.of_absent_agents(
-            leaf for key, leaf in self._latest.items() if key not in self._reports
-        )
-        for report in announced_reports(self._state.ledger, leaves):
+        absent = self._processes.sightings.absent_agents()
+        leaves = list[Receipt]()
+        for done, leaf in enumerate(self._ordered if absent else (), 1):
+            key = leaf.service, self._merged(leaf.holder)
+            caller = key[1].at_any_address
+            may_be_unreported = any((leaf.service, caller, name) not in reporters for name in absent.get(caller, ()))
+            if may_be_unreported and (key in self._reports or leaf is self._latest.get(key)):
+                leaves.append(leaf)
+            if done % _AT_ONCE == 0:
+                yield
+        for report in sorted(announced_reports(self._state, leaves), key=attrgetter("at"), reverse=True):
             holder = self._merged(report.holder)
-            if (
-                report.not_after > self._now
-                and (report.service, holder.at_any_address, report.reporter) not in reporters
-            ):
+            process = report.service, holder.at_any_address, report.reporter
+            if report.not_after > self._now and process not in reporters:
+                reporters.add(process)
                 self._reports[report.service, holder].append(report)
 
     def _accounts_with_leaves(self) -> set[_Key]:

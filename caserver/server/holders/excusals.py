@@ -66,7 +66,7 @@ def _excused(census: Census, names: Collection[str]) -> Iterator[tuple[Holding, 
                 yield holding, process, name
 
 
-def _times(state: CAState) -> dict[str, float]:
+def excusal_times(state: CAState) -> dict[str, float]:
     """Return the time of the latest skip or dismissal of each process."""
     dismissed, skipped = excusals_of(state)
     return {**skipped, **{name: max(dismissal.at, skipped.get(name, 0)) for name, dismissal in dismissed.items()}}
@@ -94,7 +94,7 @@ class Excused(Struct, frozen=True):
     @classmethod
     def of(cls, state: CAState, census: Census) -> Excused:
         """Find the names in a census."""
-        times = _times(state)
+        times = excusal_times(state)
         found = [*_excused(census, times)]
         return cls(
             ids=frozenset(times),

@@ -103,6 +103,14 @@ class Sightings(Struct):
         if record.listed_at and record.listed_at >= self.lists.get(key, record).listed_at:
             self.lists[key] = record
 
+    def absent_agents(self) -> dict[Holder, list[str]]:
+        """Return the reporters that are not connected, by ``at_any_address`` of their holders."""
+        found = dict[Holder, list[str]]()
+        for (holder, reporter), sighting in self.named.items():
+            if sighting.presence is not Presence.CONNECTED and ANNOUNCED.fullmatch(reporter):
+                found.setdefault(holder, []).append(reporter)
+        return found
+
     def follows(self, holder: Holder, service: str, *, from_cache: bool) -> bool:
         """Return whether a connected process waits for the next cached leaf, or may yet report on a leaf of its own."""
         waiting = self.waiting.get(holder, ())

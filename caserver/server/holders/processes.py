@@ -5,7 +5,7 @@ Silence never ends a process, because programs outlast their agent.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -14,7 +14,7 @@ from caserver.server.holders.attendance import LINGER, Attendance, reader_of
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
-from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Coverage, Presence, Sighting, Sightings
 from caserver.server.holders.reasons import Reason
@@ -28,12 +28,15 @@ _SINGLE_RUN = "-once"  # enters the IDs of stored skips and dismissals
 class Processes:
     """Joins reports, contacts and the decisions of operators for one census."""
 
-    def __init__(self, state: CAState, coverage: Coverage, renamed: Mapping[str, str], now: int) -> None:
+    def __init__(
+        self, state: CAState, coverage: Coverage, renamed: Mapping[str, str], now: int, records_began_at: float
+    ) -> None:
         """``renamed`` has the present ID of each host whose machine has joined again."""
         self._state = state
         self._coverage = coverage
         self._renamed = renamed
         self._now = now
+        self._records_began_at = records_began_at
         self._failures = StoredFailures(state)
         self.sightings = Sightings()
         self.is_fleeting = False  # only a recent report shows that some process is connected
@@ -50,12 +53,6 @@ class Processes:
         key = service, self._caller(holder).at_any_address, reporter
         self._stored_calls[key] = max(at, self._stored_calls.get(key, at))
 
-    def of_absent_agents(self, leaves: Iterable[Receipt]) -> list[Receipt]:
-        """Return those leaves whose holders have a named process that is out of contact."""
-        named = self.sightings.named.items()
-        absent = {caller for (caller, _), sighting in named if sighting.presence is not Presence.CONNECTED}
-        return [leaf for leaf in leaves if self._caller(leaf.holder).at_any_address in absent] if absent else []
-
     def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
         """Return the process of a holder that does not report."""
         if isinstance(leaf, PodReceipt):  # its signer says when it ends
@@ -65,7 +62,10 @@ class Processes:
             return Process(None, Sighting(Presence.CONNECTED, int(leaf.at), leaf.at))
         contacts = None if leaf.cache else self.sightings.of_unnamed(caller, is_latest=True)
         sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
-        return self._process(holder, reader_of(leaf.service), leaf, self._coverage.checked(sighting, self._now))
+        reporter = reader_of(leaf.service)
+        if holder == UNKNOWN:  # each loss of the records adds holders, which an earlier dismissal must not cover
+            reporter += f" since {self._records_began_at}"
+        return self._process(holder, reporter, leaf, self._coverage.checked(sighting, self._now))
 
     def of_reports(self, holder: Holder, leaf: Receipt, reports: Sequence[Reported]) -> list[Process]:
         """Return the processes that have sent these reports on one service. ``reports`` has the latest first."""

@@ -97,6 +97,7 @@ class Records(ABC):
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
         self._began_at = clock.now().timestamp()  # as in ``ReceiptPage``
+        self._expiry_max = inf  # no record that ends later counts as expired, whatever the clock says
         self.storage_fault = ""  # why the last write of these records has failed
 
     def note(self, leaf: _Leaf, holder: str = "", *, cached: bool = False) -> None:
@@ -302,6 +303,9 @@ class Records(ABC):
         if self._tallies.add(tally, self._number + 1):
             self._number, self._added = self._number + 1, self._added + 1
 
+    def _expired_at(self) -> float:
+        return min(self._clock.now().timestamp(), self._expiry_max)
+
     def _next_time(self) -> float:
         return max(self._clock.now().timestamp(), self._latest + _TICK)
 
@@ -343,12 +347,12 @@ class Records(ABC):
         lifetime = max((root.leaf_ttl_max for root in self._log.state.roots), default=inf)
         names = {name: intern(getattr(record, name)) for name in ("holder", "server", "process")}
         shared = replace(record, services=_shared(record.services), **names)
-        self._contacts.add(shared, self._number, expired_at=epoch_seconds(self._clock) - lifetime)
+        self._contacts.add(shared, self._number, expired_at=self._expired_at() - lifetime)
         self._note_arrival(record.at)
 
     def _add_report(self, report: Reported) -> None:
         self._number += 1
-        self._reports.add(_with_shared_names(report), self._number)
+        self._reports.add(_with_shared_names(report), self._number, expiry_max=self._expiry_max)
         self._note_arrival(report.at)
 
     @property
@@ -357,7 +361,8 @@ class Records(ABC):
 
     def _sweep(self) -> None:
         """Drop the receipts of expired leaves, and those above the limit."""
-        now, kept = self._clock.now().timestamp(), self._most * 3 // 4
+        now = self._expired_at()
+        kept = self._most * 3 // 4
         for key in [key for key, (_, each) in self._known.items() if each.not_after <= now]:
             del self._known[key]
         if len(self._known) > kept:

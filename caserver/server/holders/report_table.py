@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
+from math import inf
 from operator import attrgetter, itemgetter
 
 from caserver.common.environment import Clock
@@ -69,15 +70,15 @@ class ReportTable:
         known = self.former(report)
         return known is None or (known.at, note_of(known)) < (report.at, note_of(report))
 
-    def add(self, report: Reported, number: int) -> None:
-        """Enter a report under a number that is higher than all before."""
+    def add(self, report: Reported, number: int, *, expiry_max: float = inf) -> None:
+        """Enter a report under a number that is higher than all before. No report after ``expiry_max`` counts as expired."""
         group = self._known.setdefault((report.holder, report.service), {})
         if len(group) >= REPORTERS_MAX and report.reporter not in group:
             del group[min((each for _, each in group.values()), key=_worth).reporter]
         group[report.reporter] = numbered = number, report
         self._order.append(numbered)
         if len(self._order) > self._sweep_above:
-            self._sweep()
+            self._sweep(min(expiry_max, self._clock.now().timestamp()))
 
     def after(self, number: int, most: int) -> list[Numbered]:
         """Return the next entries above a number. Those that are not ``is_current`` need not be sent."""
@@ -92,9 +93,9 @@ class ReportTable:
     def _entry(self, report: Reported) -> Numbered | None:
         return self._known.get((report.holder, report.service), {}).get(report.reporter)
 
-    def _sweep(self) -> None:
+    def _sweep(self, now: float) -> None:
         """Drop replaced and expired reports. In a full table, a caller that makes up reports displaces only its own."""
-        now, kept = self._clock.now().timestamp(), self._most * 3 // 4
+        kept = self._most * 3 // 4
         live = [each for each in self._order if each[1].not_after > now and self.is_current(*each)]
         if len(live) > min(kept, ACCOUNT_MAX):
             groups = defaultdict[Holder, list[Reported]](list)

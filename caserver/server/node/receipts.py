@@ -12,18 +12,20 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
 from operator import itemgetter
 from sys import intern
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
 from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.census import Census
 from caserver.server.holders.disturbances import Disturbances, disturbance
+from caserver.server.holders.excusals import excusal_times
 from caserver.server.holders.pod_table import MaySign
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import Receipt
@@ -122,11 +124,14 @@ class Receipts(Records):
         return self._with_reports(page, self._reports.after(number, self._number), with_notes=True)
 
     def resume(self, page: ReceiptPage) -> None:
-        """Take a result of ``since`` from an earlier run of this server."""
-        # A clock that is ahead drops valid receipts of this hour. Their tally would then hide that loss.
-        hour = epoch_seconds(self._clock) // HOUR
+        """Take a result of ``since`` from an earlier run of this server.
+
+        A machine may start with a wrong clock. So only the leaves of the page prove how much time has passed.
+        """
+        self._expiry_max = max((leaf.not_before for leaf in (*page.receipts, *(page.pod_receipts or ()))), default=0)
         self._merge_head(page)
-        self._merge_records(replace(page, tallies=tuple(tally for tally in page.tallies or () if tally.hour > hour)))
+        self._merge_records(page)
+        self._expiry_max = inf
 
     def _pass_on(self) -> None:
         self.has_news.set()
@@ -134,6 +139,8 @@ class Receipts(Records):
             peer.due.set()
 
     def _observe(self) -> None:
+        # A call must get a later time than any skip or dismissal, even if that has the time of a wrong clock.
+        self._latest = max([self._latest, *excusal_times(self._log.state).values()])
         self._disturbances.observe({peer.process for name, peer in self._peers.items() if self._can_ask(name)} - {""})
 
     def _can_ask(self, name: str) -> bool:
@@ -264,7 +271,7 @@ class Receipts(Records):
         self._restore = max(self._restore, page.restore, key=lambda each: (each[0], -each[1]))
 
     def _merge_records(self, page: ReceiptPage) -> None:
-        now = self._clock.now().timestamp()
+        now = self._expired_at()
         for each in (*page.receipts, *(page.pod_receipts or ())):
             known = self._known.get((each.serial, each.holder))
             if (known is None or known[1].at < each.at) and each.not_after > now:
@@ -273,14 +280,16 @@ class Receipts(Records):
         for tally in page.tallies or ():
             if (tally.hour + 1) * HOUR > now:
                 self._tally(tally)
-        self._merge_reports(page, now)
+        self._merge_reports(page)
 
-    def _merge_reports(self, page: ReceiptPage, now: float) -> None:
+    def _merge_reports(self, page: ReceiptPage) -> None:
+        now = self._clock.now().timestamp()
+        expired_at = self._expired_at()
         # The nearer time wins, so that one from a wrong clock does not stay.
         self._bundle_read_at = min(self._bundle_read_at, page.bundle_read_at or 0, key=lambda each: abs(now - each))
         self._offer_read_at = min(self._offer_read_at, page.offer_read_at or 0, key=lambda each: abs(now - each))
         for each in (*(page.reports or ()), *(page.noted_reports or ())):
-            if each.not_after > now and self._reports.is_newer(each):
+            if each.not_after > expired_at and self._reports.is_newer(each):
                 self._add_report(each)
         for record in page.contacts or ():
             known = self._contacts.get(record.key)

@@ -34,7 +34,7 @@ class ReceiptPage(Answer, frozen=True):
     reports: tuple[Reported, ...] | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports, as are the next
     bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
     offer_read_at: int | msgspec.UnsetType = msgspec.UNSET  # the same for the offer to another caserver
-    noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # to release 0.5.0, as are the next
+    noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # from here on: to release 0.5.0
     contacts: tuple[Attendance, ...] | msgspec.UnsetType = msgspec.UNSET
     began_at: float | msgspec.UnsetType = msgspec.UNSET  # start of the earliest process that has passed its records on
 

@@ -251,3 +251,13 @@ async def test_a_server_that_starts_empty_learns_how_far_back_the_records_reach(
         servers.restart("n1")
 
         assert (await servers.tables["n1"].census(world.log.state, always=True)).records_began_at == began_at
+
+
+async def test_a_server_of_release_0_4_0_is_not_told_when_the_records_began():
+    async with cluster(4) as world:
+        servers = Servers(world)
+        world.leader_log.releases = {**world.leader_log.releases, "n1": Release("0.4.0", 4)}
+
+        page = await servers.ask("n2", Caller(source="n1"), ExchangeReceipts(servers.tables["n1"].since(0)))
+
+        assert not page.began_at

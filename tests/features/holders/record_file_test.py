@@ -7,9 +7,12 @@ import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
+from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.reported import LostReport
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node.record_keeper import PAUSE, RETRY
 from caserver.server.raft.storage.file_names import HOLDERS_FILE
+from caserver.server.state.stored.model import HOUR
 from tests.features.holders.receipts_test import Servers, cluster
 from tests.features.search.cluster import meanwhile
 from tests.testkit.doubles.memory_disk import MemoryDisk
@@ -198,3 +201,29 @@ async def test_a_loaded_file_stays_up_to_date_before_the_log_shows_level_5(machi
         await starting.store("b")
 
         assert await starting.holders() == "ab"
+
+
+@pytest.mark.parametrize("hours", [72, 1000])
+async def test_the_clock_at_the_start_drops_nothing_from_a_large_file(machine, hours):
+    servers = Servers(machine.servers.world, most=10_000)
+    before = servers.tables["n1"]
+    for leaf in servers.record(*["web"] * 1100):
+        before.note(leaf, str(leaf.serial))
+        before.presence.note_call(str(leaf.serial), "agent")
+    before.note_reports(LostReport.of(receipt, "agent") for receipt in before.since(0).receipts)
+    await machine.clock.advance(LINGER)
+    before.presence.close_lapsed()
+    machine.clock.set_wall(hours * HOUR)
+
+    servers.tables["n2"].resume(before.since(0))
+
+    page = servers.tables["n2"].since(0)
+    assert {len(page.receipts), len(page.reports), len(page.contacts), page.tallies[0].leaves} == {1100}
+
+
+async def test_a_later_leaf_proves_that_a_stored_one_has_expired(machine):
+    machine.servers.send("n1", "a", "web")
+    machine.clock.set_wall(73 * HOUR)
+    await machine.store("b")
+
+    assert await machine.holders() == "b"

@@ -26,8 +26,8 @@ async def stored(fleet):
 
 
 async def start_from(fleet, disk, *, pause=QUIET, clock_error=0):
-    fleet.restart_servers()
     fleet.world.clock.set_wall(clock_error)
+    fleet.restart_servers()
     await record_keeper(fleet.world.node, disk).load()
     fleet.world.clock.set_wall(-clock_error)
     await fleet.pass_time(pause)
@@ -180,15 +180,16 @@ async def test_a_wrong_clock_at_the_start_hides_no_agent(fleet, hours):
     assert await blockers(fleet) == (["host web-1"], False)
 
 
-async def test_a_clock_that_is_behind_at_the_start_loses_no_record(fleet):
+@pytest.mark.parametrize("hours", [-1000, 1000])
+async def test_a_wrong_clock_at_the_start_loses_no_record(fleet, hours):
     await fetch_by_hand(fleet)
 
-    await start_from(fleet, await stored(fleet), clock_error=-1000 * HOUR)
+    await start_from(fleet, await stored(fleet), clock_error=hours * HOUR)
 
     assert await blockers(fleet) == (["laptop"], True)
 
 
-async def test_a_query_for_a_name_that_is_no_text_makes_no_record(fleet):
+async def test_a_query_for_an_invalid_service_name_makes_no_record(fleet):
     await fetch_by_hand(fleet)
     assert (await get(fleet.world, "/v1/agent/connect/ca/leaf/%ff?index=1")).status == 400
 
@@ -212,7 +213,8 @@ async def test_a_server_is_degraded_while_it_cannot_store_its_records(fleet):
     assert "HoldersNotStored" not in await fleet.codes()
 
 
-async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_record_is_lost_later(fleet):
+@pytest.mark.parametrize("hours", [-1, 0])
+async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_record_is_lost_later(fleet, hours):
     await fetch_by_hand(fleet)
     await restart(fleet, is_crash=True)
     read(await fleet.dismiss(name="unknown holders"))
@@ -220,8 +222,35 @@ async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_reco
 
     await restart(fleet)
     assert await blockers(fleet) == (["laptop"], False)
-    await start_from(fleet, MemoryDisk())
+    await start_from(fleet, MemoryDisk(), clock_error=hours * HOUR)
     assert await blockers(fleet) == ([], True)
 
     read(await fleet.dismiss(name="unknown holders"))
     assert await blockers(fleet) == ([], False)
+
+
+async def test_a_dismissal_of_unknown_holders_covers_no_later_leaf_after_a_start_in_the_future(fleet):
+    await fetch_by_hand(fleet)
+    await start_from(fleet, MemoryDisk(), clock_error=24 * HOUR)
+    read(await fleet.dismiss(name="unknown holders"))
+    await fleet.pass_time(2 * QUIET)
+
+    record_leaves(fleet.world, "web")
+
+    assert await blockers(fleet) == ([], True)
+
+
+async def test_a_call_ends_a_dismissal_that_has_the_time_of_a_wrong_clock(fleet):
+    fleet.world.clock.set_wall(24 * HOUR)
+    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
+    fleet.world.clock.set_wall(-24 * HOUR)
+    web = await fleet.checked("web-1")
+    await fleet.stop(web)
+    read(await fleet.dismiss(name="web-1"))
+    await start_from(fleet, MemoryDisk())
+    assert await blockers(fleet) == ([], False)
+
+    await web.report(is_last=True)
+    await fleet.pass_time(QUIET)
+
+    assert await blockers(fleet) == (["host web-1"], False)

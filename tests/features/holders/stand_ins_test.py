@@ -1,0 +1,95 @@
+"""Orders in the ledger show the agents and the calls that the records lack."""
+
+import pytest
+
+from tests.contract.revoking import Agent, read
+from tests.features.holders import presence_test
+from tests.features.holders.restarts_test import blockers, start_from, stored
+from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.led_fleet import QUIET, names
+
+fleet = presence_test.fleet
+
+
+async def unreported(fleet, **settings):
+    host = await fleet.host("web-1")
+    fleet.holders.remove(host)
+    agent = Agent(**vars(host), **settings)
+    read(await agent.renew())
+    return agent
+
+
+async def stand_ins(fleet):
+    census = await fleet.world.node.receipts.census(fleet.state, always=True)
+    return [report.service for report in census.lost]
+
+
+async def test_an_agent_has_a_stand_in_from_its_loss_of_contact_until_its_leaf_expires(fleet):
+    await unreported(fleet)
+    assert await stand_ins(fleet) == []
+    await fleet.pass_time(QUIET)
+    assert await stand_ins(fleet) == ["web"]
+
+    fleet.world.clock.set_wall(fleet.state.active_root.leaf_ttl_max)
+
+    assert await stand_ins(fleet) == []
+
+
+@pytest.mark.parametrize("query", ["", "?reporter=transient"])
+async def test_an_order_of_another_kind_of_client_gets_no_stand_in(fleet, query):
+    agent = await unreported(fleet)
+    client = await fleet.holder("web", agent.token, agent.id)
+    client.query = query
+    read(await client.renew())
+
+    await fleet.stop(client)
+
+    assert await stand_ins(fleet) == []
+
+
+async def test_the_latest_call_in_the_state_counts(fleet):
+    web = await fleet.checked("web-1")
+    await start_from(fleet, MemoryDisk())
+    await web.report(is_last=True, shuts_down=True)
+    await fleet.stop(web)
+    outdated = await stored(fleet)
+    await web.report(Obstacle="CommandFailed")
+    await fleet.pass_time(1)
+
+    await start_from(fleet, outdated)
+
+    assert await blockers(fleet) == (["host web-1"], False)
+
+
+async def test_the_result_names_a_skipped_agent_without_a_first_report(fleet):
+    await unreported(fleet)
+    await fleet.pass_time(QUIET)
+
+    await fleet.finish("skip-away", host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is not None
+    assert "host web-1" in dict(names((await fleet.status())["Skipped"]))
+
+
+async def test_the_dismissal_of_an_agent_without_a_first_report_outlasts_the_withdrawal(fleet):
+    await unreported(fleet)
+    await fleet.pass_time(QUIET)
+    read(await fleet.dismiss(name="web-1"))
+
+    await fleet.finish(host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is not None
+    assert (await fleet.presence())["web-1"] == "gone"
+
+
+async def test_the_report_of_another_agent_hides_no_agent_without_a_first_report(fleet):
+    web = await fleet.checked("web-1")
+    read(await Agent(**vars(web) | {"reporter": "1" * 16}).renew())
+    await fleet.pass_time(QUIET)
+
+    await fleet.finish(host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is None
+    await fleet.finish("skip-away")
+    assert await fleet.run_for(100, step=5) is not None
+    assert "host web-1" in dict(names((await fleet.status())["Skipped"]))
