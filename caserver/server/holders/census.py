@@ -260,7 +260,7 @@ class _Count:
             self._transient.add(key)
         else:
             self._note_recorded(key, leaf, reporter)
-            self._processes.add_stored_call(service, holder, reporter, at)
+            self._processes.add_order(service, holder, reporter, at)
 
     def _note_recorded(self, key: _Key, leaf: Receipt, reporter: str) -> None:
         for found in (self._recorded, *([self._recorded_old] if leaf.root_id != self._active else [])):
@@ -353,14 +353,16 @@ class _Count:
         self._note_transients()
 
     def _read_unreported(self, reporters: set[tuple[str, Holder, str]]) -> Iterator[None]:
-        """Add a stand-in for each agent that has lost contact before its first report. Its receipt must not advance a change."""
-        absent = self._processes.sightings.absent_agents()
+        """Add a stand-in for each agent without a first report, if it has lost contact or another report would hide it."""
+        agents = self._processes.sightings.agents()
         leaves = list[Receipt]()
-        for done, leaf in enumerate(self._ordered if absent else (), 1):
+        for done, leaf in enumerate(self._ordered if agents else (), 1):
             key = leaf.service, self._merged(leaf.holder)
             caller = key[1].at_any_address
-            may_be_unreported = any((leaf.service, caller, name) not in reporters for name in absent.get(caller, ()))
-            if may_be_unreported and (key in self._reports or leaf is self._latest.get(key)):
+            own = agents.get(caller, {})
+            unreported = {own[name] for name in own if (leaf.service, caller, name) not in reporters}
+            is_absent = unreported != {Presence.CONNECTED} and leaf is self._latest.get(key)
+            if unreported and (is_absent or key in self._reports):
                 leaves.append(leaf)
             if done % _AT_ONCE == 0:
                 yield
@@ -369,7 +371,8 @@ class _Count:
             process = report.service, holder.at_any_address, report.reporter
             if report.not_after > self._now and process not in reporters:
                 reporters.add(process)
-                self._reports[report.service, holder].append(report)
+                # An order does not prove that it has taken over from an earlier agent.
+                self._reports[report.service, holder].append(replace(report, since=0.0))
 
     def _accounts_with_leaves(self) -> set[_Key]:
         """Return service and account of each holder with a leaf."""

@@ -32,8 +32,14 @@ class StoredFailures:
 
     def __init__(self, state: CAState) -> None:
         self._stored: Mapping[str, LastFailure] = state.failures or {}
+        self._reporters = {failure.reporter for failure in self._stored.values()}  # saves a hash for each other report
         refusals = sorted((failure for failure in self._stored.values() if not failure.has_leaf), key=attrgetter("at"))
         self._refusals = {_holding(failure): failure for failure in refusals}
+
+    def failed_at(self, report: Reported) -> float:
+        """Return the time of the stored failure of the same process and service; 0 if there is none."""
+        own = self._stored.get(_key(report)) if report.reporter in self._reporters else None
+        return own.at if own else 0.0
 
     def after(self, last: Reported | Receipt, sighting: Sighting) -> str:
         """Return the obstacle that has followed the last record of a process; empty if there is none.

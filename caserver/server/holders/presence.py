@@ -103,12 +103,12 @@ class Sightings(Struct):
         if record.listed_at and record.listed_at >= self.lists.get(key, record).listed_at:
             self.lists[key] = record
 
-    def absent_agents(self) -> dict[Holder, list[str]]:
-        """Return the reporters that are not connected, by ``at_any_address`` of their holders."""
-        found = dict[Holder, list[str]]()
+    def agents(self) -> dict[Holder, dict[str, Presence]]:
+        """Return the presence of the agents, by ``at_any_address`` of the holder and then by reporter."""
+        found = dict[Holder, dict[str, Presence]]()
         for (holder, reporter), sighting in self.named.items():
-            if sighting.presence is not Presence.CONNECTED and ANNOUNCED.fullmatch(reporter):
-                found.setdefault(holder, []).append(reporter)
+            if ANNOUNCED.fullmatch(reporter):
+                found.setdefault(holder, {})[reporter] = sighting.presence
         return found
 
     def follows(self, holder: Holder, service: str, *, from_cache: bool) -> bool:

@@ -40,18 +40,16 @@ class Processes:
         self._failures = StoredFailures(state)
         self.sightings = Sightings()
         self.is_fleeting = False  # only a recent report shows that some process is connected
-        self._stored_calls = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
-        for failure in state.failures.values() if state.failures else ():
-            self.add_stored_call(failure.service, failure.holder, failure.reporter, failure.at)
+        self._orders = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
 
     def add(self, record: Attendance) -> None:
         """Take the record of a contact."""
         self.sightings.add(record, self._caller(record.holder), self._coverage.of_record(record, self._now))
 
-    def add_stored_call(self, service: str, holder: str, reporter: str, at: float) -> None:
-        """Take a call that the state shows. A crash may have lost its record, and kept an earlier shutdown or list of services."""
+    def add_order(self, service: str, holder: str, reporter: str, at: float) -> None:
+        """Take an order that only the ledger shows."""
         key = service, self._caller(holder).at_any_address, reporter
-        self._stored_calls[key] = max(at, self._stored_calls.get(key, at))
+        self._orders[key] = max(at, self._orders.get(key, at))
 
     def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
         """Return the process of a holder that does not report."""
@@ -85,7 +83,7 @@ class Processes:
         listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
         if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
             listing = None
-        served_at = max(report.at, self._stored_calls.get((report.service, caller.at_any_address, report.reporter), 0))
+        served_at = self._served_at(report, caller)
         is_unlisted = bool(listing and served_at < listing.listed_at and report.service not in listing.services)
         # A single run may share its name with an agent that has other services. It is a process of its own.
         is_apart = is_unlisted and report.is_last and note_of(report) != Note.SHUTS_DOWN
@@ -105,6 +103,12 @@ class Processes:
         if lacks_service(self._state, report.service, holder):
             return self._without_grant(process, report)
         return process
+
+    def _served_at(self, report: Reported, caller: Holder) -> float:
+        """Return when a process has last called for a service. A crash may lose that call, and keep an earlier shutdown or list."""
+        ordered_at = self._orders.get((report.service, caller.at_any_address, report.reporter), 0)
+        lead = max(0, int(report.at) - report.seen_at)  # after a wrong clock, the records are ahead of the ledger
+        return max(report.at, ordered_at + lead, self._failures.failed_at(report))
 
     def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
         last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))

@@ -129,6 +129,7 @@ class Receipts(Records):
         A machine may start with a wrong clock. So only the leaves of the page prove how much time has passed.
         """
         self._expiry_max = max((leaf.not_before for leaf in (*page.receipts, *(page.pod_receipts or ()))), default=0)
+        self._began_at = page.began_at or self._began_at
         self._merge_head(page)
         self._merge_records(page)
         self._expiry_max = inf

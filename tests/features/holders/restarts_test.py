@@ -220,7 +220,7 @@ async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_reco
     read(await fleet.dismiss(name="unknown holders"))
     await fleet.pass_time(1)
 
-    await restart(fleet)
+    await start_from(fleet, await stored(fleet), clock_error=hours * HOUR)
     assert await blockers(fleet) == (["laptop"], False)
     await start_from(fleet, MemoryDisk(), clock_error=hours * HOUR)
     assert await blockers(fleet) == ([], True)

@@ -93,3 +93,54 @@ async def test_the_report_of_another_agent_hides_no_agent_without_a_first_report
     await fleet.finish("skip-away")
     assert await fleet.run_for(100, step=5) is not None
     assert "host web-1" in dict(names((await fleet.status())["Skipped"]))
+
+
+async def test_an_agent_without_a_first_report_is_still_awaited_when_it_reconnects(fleet):
+    web = await fleet.checked("web-1")
+    second = Agent(**vars(web) | {"reporter": "1" * 16, "run": "b" * 16})
+    read(await second.renew())
+    fleet.world.node.receipts.presence.begin(f"host {web.id} at 127.0.0.1", second.reporter)
+
+    await fleet.finish("skip-away", host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is None
+    fleet.holders.append(second)
+    assert await fleet.run_for(100, step=5) is not None
+
+
+async def test_an_order_alone_replaces_no_agent_that_has_failed(fleet):
+    web = await fleet.checked("web-1")
+    await web.report(is_last=True, Obstacle="CommandFailed")
+    await fleet.stop(web)
+    read(await Agent(**vars(web) | {"reporter": "0" * 15 + "1"}).renew())
+    await fleet.pass_time(QUIET)
+
+    await fleet.finish("skip-away", host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is None
+
+
+async def test_the_later_leaf_of_another_agent_ends_no_dismissal(fleet):
+    web = await fleet.checked("web-1")
+    read(await Agent(**vars(web) | {"reporter": "1" * 16}).renew())
+    await fleet.pass_time(QUIET)
+    read(await fleet.dismiss(name="web-1"))
+
+    for stolen in ("shop-1", "db-1"):
+        await fleet.finish(host=stolen)
+        assert await fleet.run_for(200, step=5) is not None
+
+
+async def test_a_later_order_wins_over_a_shutdown_that_has_the_time_of_a_wrong_clock(fleet):
+    fleet.world.clock.set_wall(86400)
+    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
+    fleet.world.clock.set_wall(-86400)
+    web = await fleet.checked("web-1")
+    await web.report(is_last=True, shuts_down=True)
+    await fleet.stop(web)
+    outdated = await stored(fleet)
+    read(await web.renew())
+
+    await start_from(fleet, outdated)
+
+    assert await blockers(fleet) == (["host web-1"], False)
