@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
-from functools import cached_property
+from functools import cache, cached_property
 from math import ceil, inf
 from operator import attrgetter
 from typing import Protocol
@@ -355,12 +355,16 @@ class _Count:
     def _read_unreported(self, reporters: set[tuple[str, Holder, str]]) -> Iterator[None]:
         """Add a stand-in for each agent without a first report, if it has lost contact or another report would hide it."""
         agents = self._processes.sightings.agents()
+
+        @cache  # thousands of agents may share a token
+        def without_report(service: str, caller: Holder) -> set[Presence]:
+            own = agents.get(caller, {})
+            return {own[name] for name in own if (service, caller, name) not in reporters}
+
         leaves = list[Receipt]()
         for done, leaf in enumerate(self._ordered if agents else (), 1):
             key = leaf.service, self._merged(leaf.holder)
-            caller = key[1].at_any_address
-            own = agents.get(caller, {})
-            unreported = {own[name] for name in own if (leaf.service, caller, name) not in reporters}
+            unreported = without_report(leaf.service, key[1].at_any_address)
             is_absent = unreported != {Presence.CONNECTED} and leaf is self._latest.get(key)
             if unreported and (is_absent or key in self._reports):
                 leaves.append(leaf)

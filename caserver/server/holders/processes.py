@@ -72,7 +72,7 @@ class Processes:
         found = list[Process]()
         for report in lasting:
             process = self._of_report(holder, leaf, report, is_latest=report is lasting[0])
-            if process.id and not process.retired and self._is_replaced(report, lasting):
+            if process.id and not process.retired and self._is_replaced(report, lasting, process.last_failure):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
             if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
                 found.append(process)
@@ -108,6 +108,9 @@ class Processes:
         """Return when a process has last called for a service. A crash may lose that call, and keep an earlier shutdown or list."""
         ordered_at = self._orders.get((report.service, caller.at_any_address, report.reporter), 0)
         lead = max(0, int(report.at) - report.seen_at)  # after a wrong clock, the records are ahead of the ledger
+        contacts = self.sightings.named.get((caller.at_any_address, report.reporter))
+        if contacts and contacts.presence is Presence.CONNECTED:  # the lead would also outdate its next lists
+            lead = 0
         return max(report.at, ordered_at + lead, self._failures.failed_at(report))
 
     def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
@@ -150,7 +153,7 @@ class Processes:
             return process
         return replace(process, report=replace(report, obstacle=Reason.NO_GRANT, seen_at=self._now))
 
-    def _is_replaced(self, report: Reported, reports: Sequence[Reported]) -> bool:
+    def _is_replaced(self, report: Reported, reports: Sequence[Reported], failure: str) -> bool:
         """Return whether another process of the holder has taken over from one that is not connected.
 
         An agent needs a successor at its own place, because only that one renews the files of its programs.
@@ -159,6 +162,8 @@ class Processes:
             return False
         if report.is_transient:
             return report is not reports[0]
+        if failure:  # an order does not prove a repair
+            reports = [other for other in reports if not isinstance(other, LostReport)]
         ended_at = max(report.at, report.seen_at)
         return any(
             other.since > ended_at and other.place == report.place for other in reports if not other.is_transient

@@ -144,3 +144,39 @@ async def test_a_later_order_wins_over_a_shutdown_that_has_the_time_of_a_wrong_c
     await start_from(fleet, outdated)
 
     assert await blockers(fleet) == (["host web-1"], False)
+
+
+@pytest.mark.parametrize("has_records", [True, False])
+async def test_an_order_that_only_the_ledger_shows_replaces_no_agent_that_has_failed(fleet, has_records):
+    web = await fleet.checked("web-1")
+    await web.report(is_last=True, Obstacle="CommandFailed")
+    await fleet.stop(web)
+    outdated = await stored(fleet) if has_records else MemoryDisk()
+    successor = Agent(**vars(web) | {"reporter": "0" * 15 + "1", "run": "b" * 16, "is_running": True})
+    read(await successor.renew())
+    await start_from(fleet, outdated)
+
+    await fleet.finish("skip-away", host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is None
+    fleet.holders.append(successor)
+    assert await fleet.run_for(100, step=5) is not None
+
+
+async def test_a_connected_agent_can_drop_a_service_after_a_wrong_clock_and_a_lost_order(fleet):
+    fleet.world.clock.set_wall(86400)
+    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
+    fleet.world.clock.set_wall(-86400)
+    web = await fleet.checked("web-1")
+    await fleet.stop(web)
+    outdated = await stored(fleet)
+    read(await web.renew())
+    await start_from(fleet, outdated)
+    presence = fleet.world.node.receipts.presence
+    holder = f"host {web.id} at 127.0.0.1"
+    presence.begin(holder, web.reporter)
+    presence.note_services(holder, web.reporter, web.run, ("api",))
+
+    await fleet.finish(host="shop-1")
+
+    assert await fleet.run_for(100, step=5) is not None
