@@ -20,6 +20,7 @@ _MAIN = ("status", "doctor", "hosts", "rotate", "revoke -host=web-1")
 
 
 def new_cluster(shell: Shell) -> None:
+    wait_for("the report of the stored keys", lambda: shell.read("/v1/operator/keyring")["Nodes"][0]["Stored"] or None)
     shell.type(
         "version", "status", "doctor", "forecast", "roots", "config", "hosts", "services", "partners", "cleanups"
     )
