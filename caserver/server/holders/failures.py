@@ -38,8 +38,11 @@ class StoredFailures:
 
     def failed_at(self, report: Reported) -> float:
         """Return the time of the stored failure of the same process and service; 0 if there is none."""
-        own = self._stored.get(_key(report)) if report.reporter in self._reporters else None
+        own = self._own(report)
         return own.at if own else 0.0
+
+    def _own(self, report: Reported) -> LastFailure | None:
+        return self._stored.get(_key(report)) if report.reporter in self._reporters else None
 
     def after(self, last: Reported | Receipt, sighting: Sighting) -> str:
         """Return the obstacle that has followed the last record of a process; empty if there is none.
@@ -48,7 +51,7 @@ class StoredFailures:
         """
         if not self._stored:
             return ""
-        if isinstance(last, Reported) and (own := self._stored.get(_key(last))) and last.at < own.at:
+        if isinstance(last, Reported) and (own := self._own(last)) and last.at < own.at:
             return own.obstacle
         refusal = self._refusals.get(_holding(last))
         return refusal.obstacle if refusal and max(sighting.last_at, sighting.called_at) < refusal.at else ""

@@ -187,9 +187,8 @@ class Receipts(Records):
         numbers = sorted(map(itemgetter(0), [*receipts, *reports, *contacts]))
         until = _with_few_services(contacts, numbers[PAGE - 1] if len(numbers) > PAGE else self._number)
         page = self._receipt_page(receipts, peer.sent, until, received=(peer.process, peer.received))
-        if (
-            not page.more and self._log.state.level >= TALLIES_LEVEL
-        ):  # tallies never precede the receipts that they count
+        # Tallies never precede the receipts that they count.
+        if not page.more and self._log.state.level >= TALLIES_LEVEL:
             peer.offered = self._number
             page = replace(page, tallies=tuple(self._tallies.after(peer.tallied)))
         release = self._log.leadership.releases.get(name)

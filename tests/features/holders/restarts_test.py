@@ -44,6 +44,13 @@ async def blockers(fleet):
     return [name.rpartition(" on ")[2] for name, _ in names(found)], bool(found["Unknown"])
 
 
+def record_a_day_ahead(fleet):
+    """Write one record by a wrong clock. All later records then get a time in the future."""
+    fleet.world.clock.set_wall(24 * HOUR)
+    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
+    fleet.world.clock.set_wall(-24 * HOUR)
+
+
 async def fetch_by_hand(fleet):
     read(await get(fleet.world, "/v1/agent/connect/ca/leaf/web?holder=laptop"))
 
@@ -241,9 +248,7 @@ async def test_a_dismissal_of_unknown_holders_covers_no_later_leaf_after_a_start
 
 
 async def test_a_call_ends_a_dismissal_that_has_the_time_of_a_wrong_clock(fleet):
-    fleet.world.clock.set_wall(24 * HOUR)
-    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
-    fleet.world.clock.set_wall(-24 * HOUR)
+    record_a_day_ahead(fleet)
     web = await fleet.checked("web-1")
     await fleet.stop(web)
     read(await fleet.dismiss(name="web-1"))

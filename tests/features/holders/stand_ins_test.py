@@ -4,7 +4,7 @@ import pytest
 
 from tests.contract.revoking import Agent, read
 from tests.features.holders import presence_test
-from tests.features.holders.restarts_test import blockers, start_from, stored
+from tests.features.holders.restarts_test import blockers, record_a_day_ahead, start_from, stored
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.led_fleet import QUIET, names
 
@@ -132,9 +132,7 @@ async def test_the_later_leaf_of_another_agent_ends_no_dismissal(fleet):
 
 
 async def test_a_later_order_wins_over_a_shutdown_that_has_the_time_of_a_wrong_clock(fleet):
-    fleet.world.clock.set_wall(86400)
-    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
-    fleet.world.clock.set_wall(-86400)
+    record_a_day_ahead(fleet)
     web = await fleet.checked("web-1")
     await web.report(is_last=True, shuts_down=True)
     await fleet.stop(web)
@@ -164,9 +162,7 @@ async def test_an_order_that_only_the_ledger_shows_replaces_no_agent_that_has_fa
 
 
 async def test_a_connected_agent_can_drop_a_service_after_a_wrong_clock_and_a_lost_order(fleet):
-    fleet.world.clock.set_wall(86400)
-    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
-    fleet.world.clock.set_wall(-86400)
+    record_a_day_ahead(fleet)
     web = await fleet.checked("web-1")
     await fleet.stop(web)
     outdated = await stored(fleet)
