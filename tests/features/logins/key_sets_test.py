@@ -13,7 +13,8 @@ from structlog.testing import capture_logs
 from caserver.pki.jws import key_of_pem
 from caserver.pki.keys import encode_pem, public_key_der
 from caserver.server.acl.auth_methods import KEYS_MAX, static_keys
-from caserver.server.authority.access.key_sets import PAUSE, REFRESH, KeySets
+from caserver.server.authority.access.key_sets import CHECKS_AT_ONCE, PAUSE, REFRESH, RETRY, KeySetFault, KeySets
+from caserver.server.authority.download import TIMEOUT
 from caserver.server.state.stored.commands import SetAuthMethod
 from caserver.server.state.stored.login import JWTConfig
 from tests.testkit.builders import jwts
@@ -46,6 +47,10 @@ class Rig:
     def __init__(self) -> None:
         self.server, self.clock, self.log = KeyServer(), ManualClock(), FakeLog()
         self.sets = KeySets(self.log, clock=self.clock, fetch=self.server.fetch)
+
+    def change_url(self, url: str) -> None:
+        (method,) = self.log.state.acl.auth_methods.values()
+        self.log.commit(SetAuthMethod(f"to {url}", NOW, auth_method(jwks_url=url), method.modify_index))
 
     async def names(self, wanted: str) -> list[str]:
         await self.sets.look_for(CONFIG, wanted)
@@ -132,3 +137,67 @@ def test_no_stored_file_of_keys_pushes_out_the_key_of_another():
     keys = static_keys(JWTConfig(jwt_validation_pub_keys=(many, jwts.public_pem())))
 
     assert key_of_pem(jwts.public_pem()).key in [each.key for each in keys]
+
+
+async def test_an_idle_server_notices_a_fault_within_five_minutes_and_the_repair_sooner(rig: Rig) -> None:
+    name = auth_method().name
+    assert rig.sets.faults() == ()
+    rig.server.answer = b""
+    await rig.clock.advance(300 - TIMEOUT)
+
+    assert rig.sets.faults() == (KeySetFault(name, "connection refused", 300 - TIMEOUT - REFRESH, has_keys=True),)
+    rig.server.serve("a")
+    await rig.clock.advance(RETRY)
+    assert rig.sets.faults() == ()
+
+
+async def test_a_fault_ends_with_the_url_that_caused_it(rig: Rig) -> None:
+    rig.server.answer = b""
+    rig.change_url(f"{URL}/wrong")
+    await rig.sets.fetch_now()
+
+    assert [fault.has_keys for fault in rig.sets.faults()] == [False]
+    rig.change_url("")
+    assert rig.sets.faults() == ()
+
+
+async def test_a_check_sees_a_fault_and_its_repair_at_once(rig: Rig) -> None:
+    rig.server.answer = b""
+    await asyncio.gather(*(rig.sets.fetch_now() for _ in range(100)))
+
+    assert (len(rig.sets.faults()), rig.server.requests) == (1, 2)
+    rig.server.serve("a")
+    await rig.sets.fetch_now()
+    assert rig.sets.faults() == ()
+
+
+async def test_a_fault_that_a_check_has_found_is_retried_early(rig: Rig) -> None:
+    rig.server.answer = b""
+    await rig.sets.fetch_now()
+    rig.server.serve("a")
+    await rig.clock.advance(RETRY)
+
+    assert rig.sets.faults() == ()
+
+
+async def test_checks_in_a_loop_do_not_flood_the_issuer(rig: Rig) -> None:
+    for pauses in range(3):
+        for _ in range(50):
+            await rig.sets.fetch_now()
+        assert rig.server.requests == 1 + CHECKS_AT_ONCE + pauses
+        await rig.clock.advance(PAUSE)
+
+
+async def test_a_silent_issuer_delays_a_check_only_briefly_and_is_named(rig: Rig) -> None:
+    async def silent(_url: str, _ca: str, **_: bool) -> bytes:
+        await rig.clock.sleep(60)
+        raise TimeoutError
+
+    sets = KeySets(rig.log, clock=rig.clock, fetch=silent)
+    check = asyncio.ensure_future(sets.fetch_now())
+    await settle()
+    await rig.clock.advance(6)
+
+    assert check.done()
+    await rig.clock.advance(60)
+    assert sets.faults()[0].reason.startswith("there is no answer within 5 s")

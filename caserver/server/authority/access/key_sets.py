@@ -17,13 +17,16 @@ from caserver.common.awaiting import first, shielded, wait_at_most
 from caserver.common.environment import Clock
 from caserver.common.text import forms, pem, untrusted_json
 from caserver.pki.jws import USABLE_KEYS, VerifyingKey, keys_of_set, unusable_keys
-from caserver.server.authority.download import fetch
+from caserver.server.authority.download import TIMEOUT, fetch
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.login import AuthMethod, JWTConfig
 from caserver.server.state.stored.model import CAState
 
-REFRESH = 300.0  # seconds between two regular fetches
+REFRESH = 240.0  # seconds between two regular fetches; with a retry, a fault is certain within five minutes
+RETRY = 30.0  # seconds after a failed fetch
+CHECKS_AT_ONCE = 5  # fetches that checks can cause in a row; after those, one in each PAUSE
+CHECK_WAIT = TIMEOUT + 1  # seconds for which a check waits
 PAUSE = 10.0  # seconds after a fetch in which no JWT can cause another one
 LOGIN_WAIT = 3.0  # seconds for which a login waits for new keys
 LOGINS_LEVEL = 3  # a leader below it would refuse logins that need a redirect, a proxy, `in value`, or no issuer
@@ -41,11 +44,22 @@ class Fetch(Protocol):
         ...
 
 
+class KeySetFault(Struct, frozen=True):
+    """An auth method whose keys this server has failed to fetch at its latest attempt."""
+
+    method: str
+    reason: str  # without the URL, whose query may be secret
+    lasted: float  # seconds since the first of the failed attempts
+    has_keys: bool  # logins still work with earlier keys
+
+
 class _Known(Struct):
     keys: tuple[VerifyingKey, ...] = ()
     unusable: str = ""  # names of the other keys in their set
     fault: str = ""  # of the latest fetch
     fetched_at: float = float("-inf")
+    failing_since: float = 0.0
+    checks_paid_at: float = float("-inf")  # each fetch for a check costs one PAUSE
     fetching: asyncio.Task[None] | None = None
 
 
@@ -67,11 +81,11 @@ class KeySets:
         """Fetch the keys of new methods at once and all others regularly, until cancelled."""
         while True:
             methods = self._log.state.acl.auth_methods
-            sources = {_source(each.config) for each in methods.values() if each.config.jwks_url}
-            self._known = {source: self._known.get(source) or _Known() for source in sources}
-            due = [each for each in self._known.items() if self._age(each[1]) >= REFRESH]
-            await asyncio.gather(*(self._refreshed(*each) for each in due))
-            pause = min((REFRESH - self._age(each) for each in self._known.values()), default=REFRESH)
+            self._known = {source: self._known.get(source) or _Known() for source in self._sources().values()}
+            due = {source: known for source, known in self._known.items() if self._due_in(known) <= 0}
+            await asyncio.gather(*(self._refreshed(source, known) for source, known in due.items()))
+            # A login or a check may find a fault during the pause.
+            pause = min((min(self._due_in(known), RETRY) for known in self._known.values()), default=REFRESH)
             await first(self._clock.sleep(pause), self._log.changed(_methods, methods))
 
     def keys(self, config: JWTConfig) -> tuple[VerifyingKey, ...]:
@@ -84,13 +98,48 @@ class KeySets:
         known = self._known.get(_source(config))
         return "" if known is None else known.fault
 
+    def faults(self) -> tuple[KeySetFault, ...]:
+        """Return the present faults in the order of the names, without a fetch."""
+        now = self._clock.monotonic()
+        return tuple(
+            KeySetFault(name, known.fault, now - known.failing_since, has_keys=bool(known.keys))
+            for name, source in sorted(self._sources().items())
+            if (known := self._known.get(source)) and known.fault
+        )
+
+    async def fetch_now(self, config: JWTConfig | None = None) -> None:
+        """Fetch the keys of all methods, or of one configuration, and wait up to ``CHECK_WAIT`` seconds for the results.
+
+        Callers share a running fetch. Callers in a loop get results that are up to ``PAUSE`` seconds old.
+        """
+        sources = {source for source in self._sources().values() if config is None or source == _source(config)}
+        await wait_at_most(self._clock, CHECK_WAIT, asyncio.gather(*map(self._check, sources)))
+
     async def look_for(self, config: JWTConfig, key_id: str) -> None:
         """Wait a moment for new keys if none has this ID."""
         source = _source(config)
         known = self._known.setdefault(source, _Known())
-        is_known = any(key_id in {"", each.id} for each in known.keys)
+        is_known = any(key_id in {"", key.id} for key in known.keys)
         if not is_known and (known.fetching is not None or self._age(known) >= PAUSE):
             await wait_at_most(self._clock, LOGIN_WAIT, self._refreshed(source, known))
+
+    def _sources(self) -> dict[str, Source]:
+        """Return the source of each method that has a URL, by the name of the method."""
+        methods = self._log.state.acl.auth_methods.values()
+        return {method.name: _source(method.config) for method in methods if method.config.jwks_url}
+
+    async def _check(self, source: Source) -> None:
+        known = self._known.setdefault(source, _Known())
+        if known.fetching is None:
+            now = self._clock.monotonic()
+            paid_at = max(known.checks_paid_at, now) + PAUSE
+            if paid_at > now + CHECKS_AT_ONCE * PAUSE:
+                return
+            known.checks_paid_at = paid_at
+        await self._refreshed(source, known)
+
+    def _due_in(self, known: _Known) -> float:
+        return (RETRY if known.fault else REFRESH) - self._age(known)
 
     def _age(self, known: _Known) -> float:
         return self._clock.monotonic() - known.fetched_at
@@ -104,15 +153,20 @@ class KeySets:
     async def _refresh(self, source: Source, known: _Known) -> None:
         try:
             body = await self._fetch(*source, direct=self._log.state.level < LOGINS_LEVEL)
-            (known.keys, unusable), fault = _keys_in(body), ""
+            known.keys, unusable = _keys_in(body)
+            fault = ""
             if unusable not in ("", known.unusable):
                 _log.warning("keys of an auth method are left out", url=source[0], keys=unusable, usable=USABLE_KEYS)
             known.unusable = unusable
+        except TimeoutError:
+            fault = f"there is no answer within {TIMEOUT:g} s; check the firewall and HTTPS_PROXY of the servers"
         except (OSError, ValueError) as exc:
             fault = str(exc) or type(exc).__name__
         finally:
-            known.fetched_at, known.fetching = self._clock.monotonic(), None
+            known.fetched_at = self._clock.monotonic()
+            known.fetching = None
         if fault and not known.fault:
+            known.failing_since = known.fetched_at
             _log.warning("keys of an auth method were not fetched", url=source[0], error=fault, known=len(known.keys))
         elif known.fault and not fault:
             _log.info("keys of an auth method are fetched again", url=source[0], known=len(known.keys))
@@ -126,9 +180,11 @@ def _keys_in(body: bytes) -> tuple[tuple[VerifyingKey, ...], str]:
         if pem.blocks(text) and '"keys"' not in text:
             raise ValueError("is not a JWK set, but has PEM; give public keys and certificates in JWTValidationPubKeys")
         document, _ = forms.document_in(text, max_values=untrusted_json.MAX_VALUES)
+        return keys_of_set(document), unusable_keys(document)
     except forms.WrongForm as exc:
-        raise ValueError(f"is not a JWK set: {exc.cause}; check JWKSURL") from None
-    return keys_of_set(document), unusable_keys(document)
+        raise ValueError(f"the answer is not a JWK set: {exc.cause}; check JWKSURL") from None
+    except ValueError as exc:
+        raise ValueError(f"the answer {exc}") from None
 
 
 def _source(config: JWTConfig) -> Source:
