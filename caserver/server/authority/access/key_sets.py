@@ -178,11 +178,12 @@ def _keys_in(body: bytes) -> tuple[tuple[VerifyingKey, ...], str]:
     try:
         text = forms.unwrapped(forms.text_of(body))
         if pem.blocks(text) and '"keys"' not in text:
-            raise ValueError("is not a JWK set, but has PEM; give public keys and certificates in JWTValidationPubKeys")
+            raise ValueError("the answer is PEM, not a JWK set; give such keys in JWTValidationPubKeys")
         document, _ = forms.document_in(text, max_values=untrusted_json.MAX_VALUES)
-        return keys_of_set(document), unusable_keys(document)
     except forms.WrongForm as exc:
         raise ValueError(f"the answer is not a JWK set: {exc.cause}; check JWKSURL") from None
+    try:
+        return keys_of_set(document), unusable_keys(document)
     except ValueError as exc:
         raise ValueError(f"the answer {exc}") from None
 
