@@ -239,8 +239,10 @@ def in_memory(directory: Path, program: str | None = None) -> Iterator[Server]:
 _RAFT = """\
 storage "raft" {{
   path = "{data}"
-  node_id = "one"
+  node_id = "{name}"
   performance_multiplier = 1
+  autopilot_reconcile_interval = "250ms"
+  autopilot_update_interval = "250ms"
 }}
 cluster_addr = "https://{host}:{cluster_port}"
 api_addr = "http://{host}:{port}"
@@ -273,13 +275,18 @@ class TLSFiles:
     require_client: bool = True
 
 
+def raft_settings(directory: Path, port: int, cluster_port: int, *, name: str = "one") -> str:
+    """Create the folder for Raft storage, and return the settings (HCL) of a server that uses it."""
+    data = directory / "data"
+    data.mkdir()
+    return _RAFT.format(data=data, name=name, host=LOOPBACK, port=port, cluster_port=cluster_port)
+
+
 @contextmanager
 def on_disk(directory: Path, *, tls: TLSFiles | None = None, initialized: bool = True) -> Iterator[tuple[Server, int]]:
     """Start a server that stores its data on disk; return it with the port for TLS (0 without TLS)."""
     port, cluster_port, tls_port, tls_cluster_port = free_ports(4)
-    data = directory / "data"
-    data.mkdir()
-    text = _RAFT.format(data=data, host=LOOPBACK, port=port, cluster_port=cluster_port)
+    text = raft_settings(directory, port, cluster_port)
     if tls is not None:
         text += _TLS_LISTENER.format(
             host=LOOPBACK,
