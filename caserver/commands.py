@@ -105,6 +105,7 @@ ROWS = (
     Row("cluster https-ca", "operator keyring https-ca", "operator"),
     Row("secret", "operator keyring status", "operator", is_listing=True),
     *_family("secret", "operator keyring", "secret_change", "change set"),
+    Row("secret import", "", "secret_import"),
     Row("secret seal", "", "secret_seal"),
     Row("secret unseal", "", "secret_seal"),
     *_family("upgrade", "operator upgrade", "upgrade", "status finish"),

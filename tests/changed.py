@@ -50,7 +50,7 @@ TESTS = {
     "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
     "caserver/server/authority/grants/*": "features/grants",
     "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py": f"{_SECRET} {_RELEASES}",
-    "caserver/*seal* caserver/cli/secret_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",
+    "caserver/*seal* caserver/cli/secret_* caserver/cli/folder_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",
     "caserver/server/providers/vault/* deploy/vault/*": _VAULT,
     "caserver/server/providers/pkcs11/* caserver/server/authority/key_reach.py": _HSM,
     "caserver/*device* caserver/*/inheritance.py caserver/*/needed_keys.py caserver/*hsm* scripts/opencryptoki": _HSM,

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
-from caserver.cli.init_report import CA, ENV, TOKEN, conclude_files, report_servers
-from caserver.cli.init_texts import AGENT, CONNECT, FOLLOW, JOIN
+from caserver.cli.init_report import conclude_files, report_servers
+from caserver.cli.init_texts import AGENT, CA, CONNECT, ENV, FOLLOW, JOIN, TOKEN
 from caserver.cli.output import complain, listed_faults, warn_of_even_servers
 from caserver.cli.results import HERE, SETUP_FORMAT, narrate, next_command
 from caserver.cli.seal_flags import SEAL_FLAGS, sealing_of, settings_text

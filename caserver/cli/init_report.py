@@ -9,14 +9,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.cli.flags import Parsed
+from caserver.cli.init_texts import CA, ENV, TOKEN
 from caserver.cli.results import ADMIN_SHELL, HERE, conclude, narrate, next_command
 from caserver.commands import with_short_names
 from caserver.server.config.addresses import is_loopback
 
 if TYPE_CHECKING:
     from caserver.server.config.agent_config import AgentConfig
-
-ENV, CA, TOKEN = "admin.env", "https-ca.pem", "management.token"
 
 
 def conclude_files(parsed: Parsed, out: Path, written: Sequence[Path], **facts: object) -> None:

@@ -1,4 +1,8 @@
-"""The templates of the files that ``init`` writes."""
+"""The names and templates of the files that ``init`` writes."""
+
+ENV = "admin.env"
+CA = "https-ca.pem"
+TOKEN = "management.token"  # noqa: S105 - the name of a file
 
 AGENT = """\
 # Server {name}. `caserver help configuration` explains all settings.

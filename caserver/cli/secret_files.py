@@ -3,22 +3,46 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from caserver.cli import places
 from caserver.cli.flags import CommandFailed
+from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import read_text
 from caserver.errors import Corrupt
 
 if TYPE_CHECKING:
+    from caserver.cli.api import API
+    from caserver.server.keys.sealed_secret.opener import Opener
     from caserver.server.keys.sealed_secret.sealing import Sealing
 
 NEXT, FORMER = "next.secret", "former.secrets"  # in the folder of `init`
+NEW_COPY = "Copy the folder to a new directory in your safe place."
+
+
+class ClusterKeys(NamedTuple):
+    """The IDs of the secrets of a running cluster."""
+
+    held: Sequence[str]  # in the order of a server's file
+    needed: frozenset[str]  # by a backup that any server saves now
+
+
+def cluster_keys(api: API) -> ClusterKeys:
+    """Ask any server, also without a leader; CommandFailed."""
+    keyring = api.get("Error reading the keyring", "/v1/operator/keyring", stale="")
+    lists = [node["Keys"] for node in keyring.get("Nodes", ()) if node.get("Keys")]
+    if not lists:
+        raise CommandFailed("no server has announced its keys yet; try again")
+    sealing = [key["ID"] for key in keyring.get("Keys", ()) if key.get("Seals")]
+    held = dict.fromkeys(key for keys in (*lists, sealing) for key in keys)
+    return ClusterKeys(list(held), frozenset(keys[0] for keys in lists).union(sealing))
 
 
 @contextmanager
@@ -40,6 +64,27 @@ def key_ids(lines: Iterable[Secret], source: object) -> list[str]:
 
     with _naming(source):
         return [key_id(each) for each in lines]
+
+
+def id_of(line: Secret) -> str:
+    """Return the ID of the secret in a line; empty if the line is damaged."""
+    try:
+        return key_ids([line], "")[0]
+    except CommandFailed:
+        return ""
+
+
+def new_opener() -> Opener:
+    """Return an opener, which says of each line whether it opens, is dead, or cannot be checked."""
+    from caserver.server.keys.sealed_secret.opener import Opener  # noqa: PLC0415 - as above
+
+    return Opener(SystemEntropy())
+
+
+def import_remedy(directory: Path) -> str:
+    """Return how a folder gets the secret of its running cluster."""
+    command = f"caserver secret import -dir={shlex.quote(str(directory))} -"
+    return f"take the secret from a server: ssh root@SERVER cat {places.SECRET} | {command}"
 
 
 def to_plain(lines: Iterable[Secret], sealing: Sealing | None, source: object) -> tuple[Secret, ...]:
@@ -117,3 +162,22 @@ class Folder:
             raise CommandFailed(f"-dir: {directory} has no folder of a server; give the directory of `caserver init`")
         sealing = next((each.sealing for each in servers if each.sealing), None)
         return cls(servers, SecretFile(directory / NEXT, sealing), SecretFile(directory / FORMER, sealing))
+
+    @property
+    def directory(self) -> Path:
+        """The path of the folder."""
+        return self.former.path.parent
+
+    def files(self) -> list[SecretFile]:
+        """Return the files that exist."""
+        return [*self.servers, *(file for file in (self.next, self.former) if file.path.exists())]
+
+    def remedy(self, file: SecretFile) -> str:
+        """Return how to repair one of the files."""
+        if file is not self.former:
+            return import_remedy(self.directory)
+        flag = f"-dir={shlex.quote(str(self.directory))}"
+        return (
+            f"take it from a plain copy: caserver secret import {flag} COPY/{FORMER}; or enable its version of the sealing "
+            f"key again, and run caserver secret seal {flag}. Otherwise its backups are lost: move its line out of the file"
+        )

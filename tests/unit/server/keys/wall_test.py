@@ -40,6 +40,8 @@ SECRET_READERS = {
     "cli.install": "copies it into /etc/caserver",
     "cli.install_wait": "builds the keyring for that CA",
     "cli.secret_change": "edits the file",
+    "cli.secret_files": "names the file in a remedy",
+    "cli.secret_import": "names the file in its help",
     "cli.secret_seal": "replaces the file by its sealed or plain form",
     "cli.uninstall": "removes the file",
     "server.config.agent_config": "asks only whether it is set",
