@@ -68,8 +68,9 @@ from caserver.server.authority.upkeep.forecast import forecast
 from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper, FailureKeeper
 from caserver.server.authority.upkeep.maintenance import Maintenance
 from caserver.server.authority.upkeep.needed_keys import AskBackups
-from caserver.server.authority.upkeep.provider_health import ProviderHealth
+from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
+from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.authority.upkeep.validity import validity_problems
 from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.holders.census import TakeCensus
@@ -207,6 +208,15 @@ class Authority:
             report_failure=self._health.report_failure,
             withheld=withheld,
         )
+        self._signing_trials = SigningTrials(
+            log,
+            keys=self._keys,
+            sign=self._issuance.sign_trial,
+            health=self._health,
+            reach=reach,
+            guard=self.clock_guard,
+            clock=clock,
+        )
         self._initialization = Initialization(log, keys=self._keys, clock=clock, entropy=entropy)
         chains = TrialChains(keys=self._keys, clock=clock, entropy=entropy, workers=workers)
         trials = Trials(log, chains=chains, libraries=libraries, census=census, clock=clock, entropy=entropy)
@@ -340,6 +350,15 @@ class Authority:
             unique.setdefault(code, reason)
         return tuple(unique.items())
 
+    @property
+    def ability(self) -> Ability:
+        """Whether this server can sign, or could as the leader, by its latest trial."""
+        return Ability((), "") if self._initial is None else self._signing_trials.ability
+
+    async def try_signing(self) -> Ability:
+        """Return ``ability`` after a new trial, within six seconds. Callers within one second share the trial."""
+        return self.ability if self._initial is None else await self._signing_trials.try_now()
+
     def problems_of_others(self, *, named: bool) -> tuple[tuple[str, str], ...]:
         """Return code and reason for partners, and for a caller at the signing limit; only operators may read ``named`` ones."""
         found = self._limiter.runaways.found(self._clock.monotonic())
@@ -351,11 +370,17 @@ class Authority:
         self._retry_now.set()
 
     async def run(self) -> None:
-        """Run the CA during each term in which this server leads, until cancelled.
+        """Run the CA during each term in which this server leads, and the trials at all times, until cancelled.
 
         Raises the error if the CA's own tasks fail: the agent then stops, because a leader without them would go on
         unattended.
         """
+        if self._initial is None:
+            await self._run_terms()
+        else:
+            await first(self._run_terms(), self._signing_trials.run())
+
+    async def _run_terms(self) -> None:
         term: _Term = None
         work = (
             self._run_term,

@@ -18,6 +18,8 @@ from caserver.server.state.stored.sealed import NONCE_BYTES
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
 
+_NO_ROOT = "the CA has no active root yet; try again in a moment"
+
 
 class Issuer(Struct, frozen=True):
     """The issuing certificate of one CA epoch, with its open key."""
@@ -46,18 +48,23 @@ class CAKeys:
 
     def issuer(self, state: CAState) -> Issuer:
         """Return the issuer in use. NotInitialized without a root; ProviderUnavailable if its key does not open."""
-        root, configuration, trust_domain = state.active_root, state.configuration, state.trust_domain
-        if root is None or configuration is None or trust_domain is None:
-            raise NotInitialized("the CA has no active root yet; try again in a moment")
-        version = (root.id, state.ca_epoch, configuration.modify_index)
-        if self._cached is not None and self._cached[0] == version:
-            return self._cached[1]
+        root = state.active_root
+        if root is None or state.configuration is None:
+            raise NotInitialized(_NO_ROOT)
+        version = (root.id, state.ca_epoch, state.configuration.modify_index)
+        if self._cached is None or self._cached[0] != version:
+            self._cached = (version, self.open_issuer(state))
+        return self._cached[1]
+
+    def open_issuer(self, state: CAState) -> Issuer:
+        """Like ``issuer``, but open the key anew and do not keep it. A follower proves with this that it could sign."""
+        root = state.active_root
+        if root is None or state.configuration is None or state.trust_domain is None:
+            raise NotInitialized(_NO_ROOT)
         try:
-            issuer = self._open(state, root, configuration.stored, trust_domain)
+            return self._open(state, root, state.configuration.stored, state.trust_domain)
         except Corrupt as exc:
             raise ProviderUnavailable(f"the key of the active root {root.id} cannot be used: {exc}") from exc
-        self._cached = (version, issuer)
-        return issuer
 
     def chain(self, state: CAState, issuer: Issuer, now: int) -> tuple[str, ...]:
         """Return the certificates (PEM) that follow a leaf. A removed root changes them, but not the issuer."""

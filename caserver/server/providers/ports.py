@@ -5,7 +5,7 @@ The authority writes the replicated state; a provider only returns values. All m
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from typing import Protocol, TypeVar
@@ -22,6 +22,8 @@ from caserver.server.state.views.lineage import Lineage
 
 Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
 Problem = tuple[str, str]  # code and reason, for operators
+
+TRIAL_INTERVAL = 240.0  # seconds; with 30 s of failed trials, an idle cluster has a fault within five minutes
 
 T = TypeVar("T")
 
@@ -70,6 +72,16 @@ class Health(Struct, frozen=True):
     token_expires_at: float | None = None  # epoch seconds; None without a token, or if it never expires
     issuer_missing: bool = False  # the issuer of leaves was deleted; a new intermediate is necessary
     token_renews_at: float | None = None  # epoch seconds; None if a person must replace the token
+    warnings: tuple[Problem, ...] = ()  # unlike ``problems``, they do not make the server degraded
+
+
+class TrialResult(Struct, frozen=True):
+    """Result of a trial that shows whether this server can sign."""
+
+    failure: str = ""  # cause and remedy
+    unchecked: str = ""  # why no trial was possible
+    warnings: tuple[Problem, ...] = ()  # about the credentials of a follower
+    try_again_in: float = TRIAL_INTERVAL  # seconds, unless the trial has failed
 
 
 class SigningOrder(LeafTemplate, frozen=True, kw_only=True):
@@ -114,6 +126,15 @@ class Provider(Protocol):
 
     async def check_health(self, now: datetime) -> Health:
         """Renew the token if necessary, and report problems of the provider in use."""
+
+    async def run_trial(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
+        """On the leader, call ``sign`` unless that would use up a credential. An error counts as a failure.
+
+        ``sign`` sends a trial leaf through ``sign_leaves``, and checks it.
+        """
+
+    async def check_credentials(self, now: datetime) -> TrialResult:
+        """On a follower, come as close to a signature as is possible without one. An error counts as a failure."""
 
 
 class Leftovers(Struct, frozen=True):

@@ -31,6 +31,7 @@ from caserver.server.providers.ports import (
     ProviderFactory,
     SignedLeaf,
     SigningOrder,
+    TrialResult,
 )
 from caserver.server.providers.vault import naming
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
@@ -70,6 +71,7 @@ class FakeVault:
     hang: asyncio.Event | None = None  # if set, every request waits for it
     serials: int = 1000
     signed: list[int] = field(default_factory=list)  # serials
+    trials: list[int] = field(default_factory=list)  # serials of trial leaves, which nobody gets
 
     def factory(self) -> ProviderFactory:
         """Return a factory that reads configurations like the real one."""
@@ -206,6 +208,14 @@ class FakeVaultProvider:
         problems = (*self._server.problems, *((("issuer-missing", "deleted"),) if missing else ()))
         return Health(30.0, problems, self._server.token_expires_at, missing, self._server.token_renews_at)
 
+    async def run_trial(self, sign):
+        await sign()
+        return TrialResult()
+
+    async def check_credentials(self, now):
+        await self._server.reached("check credentials")
+        return TrialResult()
+
     def _pair_of(self, pem: str) -> Pair | None:
         return next((pair for pairs in self._server.roots.values() for pair in pairs if pair[1] == pem), None)
 
@@ -252,5 +262,5 @@ class FakeVaultProvider:
             ip_addresses=order.ip_addresses,
             common_name=order.common_name,
         )
-        self._server.signed.append(serial)
+        (self._server.trials if order.spiffe_uri.endswith("/caserver/trial") else self._server.signed).append(serial)
         return SignedLeaf(LeafSigner(self._signer[1], self._signer[0]).sign(template), serial)

@@ -535,6 +535,14 @@ class FakeProvider:
         self._control.note("check_health")
         return await self._inner.check_health(now)
 
+    async def run_trial(self, sign):
+        return await self._inner.run_trial(sign)
+
+    async def check_credentials(self, now):
+        if failure := self._control.failures.get("check_credentials"):
+            raise failure
+        return await self._inner.check_credentials(now)
+
 
 class FakeCleanup:
     """A real cleanup behind a control; None is that of a provider without a server."""

@@ -10,7 +10,7 @@ from caserver.errors import InvalidConfig
 from caserver.pki import certificates
 from caserver.pki.leaf_der import LeafSigner
 from caserver.server.keys.private_keys import SignOnlyKey
-from caserver.server.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf
+from caserver.server.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf, TrialResult
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.custody import Keeper
@@ -116,3 +116,10 @@ class DeviceProvider:
 
     async def check_health(self, now):
         return Health(check_again_in=3600)
+
+    async def run_trial(self, sign):
+        await sign()
+        return TrialResult(try_again_in=86400)
+
+    async def check_credentials(self, now):
+        return TrialResult(try_again_in=86400)

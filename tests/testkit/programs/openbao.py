@@ -193,10 +193,10 @@ class Server:
         return dict(answer["data"]["key_info"]) if status == http.client.OK else {}
 
     def restricted_token(self, policy: str, **options: Any) -> str:
-        """Create a token with the permissions of ``policy`` (HCL) only."""
+        """Create an orphan token with the permissions of ``policy`` (HCL) only."""
         name = unique("policy")
         self.ask("PUT", f"sys/policies/acl/{name}", {"policy": policy})
-        body = {"policies": [name], "no_default_policy": True, "ttl": "1h", **options}
+        body = {"policies": [name], "no_default_policy": True, "no_parent": True, "ttl": "1h", **options}
         status, answer = self.call("POST", "auth/token/create", body)
         if status != http.client.OK:
             raise Refused(f"auth/token/create: {status} {answer}")

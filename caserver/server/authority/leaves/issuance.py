@@ -42,6 +42,7 @@ from caserver.server.authority.leaves.batcher import Batcher
 from caserver.server.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, Checks
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
 from caserver.server.authority.leaves.serials import SerialRecorder
+from caserver.server.authority.leaves.trial_order import trial_order
 from caserver.server.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey, Terms
 from caserver.server.operations.pods import PodKey
 from caserver.server.operations.request import Failure
@@ -136,7 +137,7 @@ class Issuance:
         report_failure: Callable[[], None],
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
     ) -> None:
-        """``report_failure`` is called when an external provider fails, ``withheld`` for a recorded leaf that nobody gets."""
+        """``report_failure`` is called when the provider fails, ``withheld`` for a recorded leaf that nobody gets."""
         self._log = log
         self._keys = keys
         self._checks = Checks(checker, clock, workers, is_busy=lambda: self._limiter.in_progress > 1)
@@ -182,6 +183,17 @@ class Issuance:
             return tuple(map(self._checked_again, checked, results, authorize))
         finally:
             self._release(checked)
+
+    async def sign_trial(self, issuer: Issuer) -> None:
+        """Do step 9 for a leaf that is not recorded, and that nobody gets; raises the error of that step."""
+        order = trial_order(issuer, epoch_seconds(self._clock))
+        (signed,) = await (
+            self._verified(issuer, [order]) if issuer.signs_here else issuer.provider.sign_leaves([order])
+        )
+        if isinstance(signed, CaserverError):
+            raise signed
+        if not issuer.signs_here:
+            check_external_leaf(signed.pem, order, issuer.pem, now=epoch_seconds(self._clock))
 
     async def close(self) -> None:
         """Cancel all work and answer NotLeader."""
@@ -354,7 +366,13 @@ class Issuance:
     ) -> None:
         """Sign the leaves of one request. While they are verified on another core, this one serves other requests."""
         own = slice(start, start + len(request.wanted))
-        signed = await self._verified(recorded.issuer, orders[own])
+        try:
+            signed = await self._verified(recorded.issuer, orders[own])
+        except Exception:
+            self._report_failure()
+            raise
+        if any(isinstance(leaf, CaserverError) for leaf in signed):
+            self._report_failure()
         if self._clock.monotonic() > recorded.deadline:
             raise Unavailable(f"the signature took longer than {DROP_AFTER:g} s and was dropped; try again")
         self._require_no_restore(recorded)

@@ -1,20 +1,23 @@
 """Checks the health of the CA provider in use, on the leader: its server, its token and its issuing certificate.
 
 The provider says when the next check is due. Its problems are shown to operators and never stop the CA from signing.
+Whether the provider signs is the question of ``signing_trials``.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 
 import structlog
+from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.awaiting import first, wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError, Corrupt, NotInitialized
 from caserver.server.authority.ca_keys import CAKeys, Issuer
-from caserver.server.providers.ports import Health
+from caserver.server.providers.ports import Health, Problem
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState, Index
@@ -33,6 +36,46 @@ def _version(state: CAState, _leadership: Leadership) -> _Version:
     return state.ca_epoch, state.configuration_index
 
 
+class Symptom(Struct, frozen=True):
+    """A problem that this server has with the provider."""
+
+    code: str
+    reason: str
+    lasted: float  # seconds without a success in between; another reason does not restart them
+
+
+class Ability(Struct, frozen=True):
+    """What this server knows about its ability to sign."""
+
+    symptoms: tuple[Symptom, ...]
+    unchecked: str  # why no trial was made; empty if one was, or if there is no root yet
+
+
+class Symptoms:
+    """The present problems of one source, each with its start."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._reasons: dict[str, str] = {}
+        self._since: dict[str, float] = {}  # monotonic
+
+    def present(self) -> tuple[Symptom, ...]:
+        """Return each code once."""
+        now = self._clock.monotonic()
+        return tuple(Symptom(code, reason, now - self._since[code]) for code, reason in self._reasons.items())
+
+    def update(self, problems: Iterable[Problem]) -> bool:
+        """Replace the problems, and log the difference; return whether a code has come or gone."""
+        before = self._reasons
+        self._reasons = dict(problems)
+        self._since = {code: self._since.get(code, self._clock.monotonic()) for code in self._reasons}
+        for code in self._reasons.keys() - before.keys():
+            _log.warning("the CA provider has a problem", code=code, reason=self._reasons[code])
+        for code in before.keys() - self._reasons.keys():
+            _log.info("a problem of the CA provider is solved", code=code)
+        return before.keys() != self._reasons.keys()
+
+
 class ProviderHealth:
     """The regular check and its latest result."""
 
@@ -41,24 +84,45 @@ class ProviderHealth:
         self._keys = keys
         self._clock = clock
         self._signing_failed = asyncio.Event()
+        self._is_running = False
+        self._asked = asyncio.Event()
+        self._answered = asyncio.Event()
+        self.symptoms = Symptoms(clock)
+        self.doubt = asyncio.Event()  # set when the result of the latest trial may be stale
         self.latest = Health(PAUSE_MAX)
         self.issuer_missing = asyncio.Event()  # set while the issuing certificate is missing at the provider
 
     def report_failure(self) -> None:
         """Check soon, because the provider did not sign a leaf."""
         self._signing_failed.set()
+        self.doubt.set()
+
+    def check_now(self) -> None:
+        """Start a check at once, if this server leads."""
+        self._answered.clear()
+        self._asked.set()
+
+    async def checked(self) -> None:
+        """Wait for the result of ``check_now``."""
+        if self._is_running:
+            await self._answered.wait()
 
     async def run(self) -> None:
         """Check the provider regularly until cancelled."""
+        self._is_running = True
         try:
             while True:
                 version = _version(self._log.state, self._log.leadership)
                 self._signing_failed.clear()
+                self._asked.clear()
                 pause = await self._check()
-                await wait_at_most(
-                    self._clock, pause, first(self._log.changed(_version, version), self._wait_for_failure())
-                )
+                if not self._asked.is_set():
+                    self._answered.set()
+                changed = self._log.changed(_version, version)
+                await wait_at_most(self._clock, pause, first(changed, self._wait_for_failure(), self._asked.wait()))
         finally:
+            self._is_running = False
+            self._answered.set()
             self._update(Health(PAUSE_MAX))
 
     async def _wait_for_failure(self) -> None:
@@ -91,11 +155,8 @@ class ProviderHealth:
         return replace(self.latest, check_again_in=RETRY, problems=(problem,), issuer_missing=False)
 
     def _update(self, health: Health) -> None:
-        before, now = dict(self.latest.problems), dict(health.problems)
-        for code in now.keys() - before.keys():
-            _log.warning("the CA provider has a problem", code=code, reason=now[code])
-        for code in before.keys() - now.keys():
-            _log.info("a problem of the CA provider is solved", code=code)
+        if self.symptoms.update((*health.problems, *health.warnings)):
+            self.doubt.set()
         self.latest = health
         if health.issuer_missing:
             self.issuer_missing.set()

@@ -8,7 +8,7 @@ leaves directly. Below an external root, ``RootCert`` is a chain, and the interm
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -28,7 +28,7 @@ from caserver.pki.operator_root import operator_chain, operator_root_faults
 from caserver.pki.serials import serial_from
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.local_key import LocalKey
-from caserver.server.providers.ports import Health, Inspection, OpenKey, Prepared, SignedLeaf, SigningOrder
+from caserver.server.providers.ports import Health, Inspection, OpenKey, Prepared, SignedLeaf, SigningOrder, TrialResult
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import RootID
 
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
 _HEALTH_INTERVAL = 3600.0  # seconds
+# Nothing outside can break a key in this process, and ``authority/key_reach.py`` signs with a device every few seconds.
+_PASSED = TrialResult(try_again_in=24 * 3600.0)
 _P224_BITS = 224
 _MLDSA_THREADS = 2  # that sign leaves; their checks take a third one, and the fourth stays free for other work
 
@@ -140,6 +142,15 @@ class BuiltinProvider:
     async def check_health(self, now: datetime) -> Health:
         """Return a healthy state: there is no server and no token to watch."""
         return Health(check_again_in=_HEALTH_INTERVAL)
+
+    async def run_trial(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
+        """Call ``sign``; a signature uses nothing up."""
+        await sign()
+        return _PASSED
+
+    async def check_credentials(self, now: datetime) -> TrialResult:
+        """Succeed, because the key has opened when this provider was built."""
+        return _PASSED
 
     @cached_property
     def _lane(self) -> Lane:

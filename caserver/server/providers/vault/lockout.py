@@ -17,6 +17,7 @@ from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
 from caserver.common.text.times import format_time
 from caserver.server.providers.vault.answers import Answer
+from caserver.server.providers.vault.endpoint import Login
 
 _WINDOW = 960  # seconds; Vault counts failures until 15 minutes have passed without one
 _ALLOWED = 4  # failures within the window
@@ -116,6 +117,18 @@ class Lockout:
                 "locks, `vault write -f sys/locked-users/MOUNT_ACCESSOR/unlock/ALIAS` lifts one"
             )
         return "check AuthMethod, and its role in Vault"
+
+
+def login_risk(login: Login | None) -> str:
+    """Return why a trial must not use a login; empty if it may.
+
+    Vault does not tell how many uses a secret ID has left, and it adds up the failures of all servers.
+    """
+    if login is None or _SECRET_OF.get(login.type) not in {key for key, _ in (*login.params, *login.files)}:
+        return ""
+    if login.type == "approle":
+        return "a login may use up the secret_id"
+    return "failed logins of several servers would lock the user"
 
 
 def _remedy(name: str) -> str:

@@ -13,7 +13,7 @@ from msgspec import Struct
 from caserver.common.text.fields import Fault
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.server.providers.vault.naming import PREFIX
-from caserver.server.providers.vault.session import VaultSession
+from caserver.server.providers.vault.session import LOOKUP_PATH, VaultSession
 
 _CHECK_PATH = "sys/capabilities-self"
 _CAPABILITIES = {"get": "read", "list": "list", "post": "update", "delete": "delete"}
@@ -47,6 +47,11 @@ def policy_line(method: str, path: str) -> str:
     return Permission("", path, (_CAPABILITIES[method],)).policy_line
 
 
+def asks_for_policy(message: str) -> bool:
+    """Return whether a message contains a policy line."""
+    return "{ capabilities = [" in message
+
+
 def for_token(namespace: str, *, renewable: bool) -> list[Permission]:
     """Return the permissions for looking up and renewing the token."""
     needed = [Permission(namespace, "auth/token/lookup-self", ("read",))]
@@ -75,13 +80,18 @@ def for_intermediate(namespace: str, path: str, role: str, *, mount: bool) -> li
         Permission(namespace, f"{path}/intermediate/generate/internal", ("update",)),
         Permission(namespace, f"{path}/intermediate/generate/existing", ("update",)),
         Permission(namespace, f"{path}/intermediate/set-signed", ("update",)),
-        Permission(namespace, f"{path}/issuer/default/sign/{role}", ("update",)),
+        for_leaves(namespace, path, "default", role),
         Permission(namespace, f"{path}/config/issuers", ("update",)),
         *for_cleanup(namespace, path),
     ]
     if mount:
         needed.append(Permission(namespace, f"sys/mounts/{path}", ("read", "update", "delete")))
     return needed
+
+
+def for_leaves(namespace: str, path: str, issuer_id: str, role: str) -> Permission:
+    """Return the permission for signing leaves."""
+    return Permission(namespace, f"{path}/issuer/{issuer_id}/sign/{role}", ("update",))
 
 
 def for_cleanup(namespace: str, path: str) -> list[Permission]:
@@ -102,7 +112,8 @@ async def require(session: VaultSession, needed: Sequence[Permission]) -> None:
         lines = [
             each.policy_line + (f"  # in namespace {each.namespace}" if each.namespace else "") for each in missing
         ]
-        raise InvalidConfig("\n".join(["Token: lacks permissions; add these lines to its policy:", *lines]))
+        subject = "Token:" if session.source.is_shared else f"{session.source.key}: {session.source.name}"
+        raise InvalidConfig("\n".join([f"{subject} lacks permissions; add these lines to its policy:", *lines]))
 
 
 async def _all_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:
@@ -128,10 +139,11 @@ def _is_granted(needed: Permission, held: object) -> bool:
 async def check_token(session: VaultSession) -> None:
     """Check that the server accepts the token; otherwise InvalidConfig."""
     try:
+        await session.require_unwrapped()
         answer = await session.look_up_token()
-    except ProviderRefused as exc:  # the login
+    except ProviderRefused as exc:
         raise InvalidConfig(exc.detail) from exc
     if not answer.ok:
-        problem = f"the Vault token was refused by {session.endpoint.address}: {answer.reason}"
-        remedy = f"set a valid token whose policy contains {policy_line('get', 'auth/token/lookup-self')}"
-        raise InvalidConfig(str(Fault("Token", problem, remedy)))
+        problem = f"{session.source.name} was refused by {session.endpoint.address}: {answer.reason}"
+        remedy = f"set a valid token whose policy contains {policy_line('get', LOOKUP_PATH)}"
+        raise InvalidConfig(str(Fault(session.source.key, problem, remedy)))

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -28,7 +28,6 @@ from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Fault, fault_text
-from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import (
     describe,
@@ -40,8 +39,8 @@ from caserver.pki.certificates import (
 )
 from caserver.pki.given_chain import GivenChain
 from caserver.pki.spiffe import signing_uri
-from caserver.server.providers.ports import Backend, Health, Inspection, Prepared, SignedLeaf, SigningOrder
-from caserver.server.providers.vault import naming, permissions
+from caserver.server.providers.ports import Backend, Health, Inspection, Prepared, SignedLeaf, SigningOrder, TrialResult
+from caserver.server.providers.vault import naming, permissions, tokens
 from caserver.server.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.server.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
 from caserver.server.providers.vault.pki_engine import (
@@ -56,6 +55,7 @@ from caserver.server.providers.vault.pki_engine import (
 from caserver.server.providers.vault.root_checks import default_chain, expiry_warnings
 from caserver.server.providers.vault.session import HEALTH_PATH, Sessions, VaultSession
 from caserver.server.providers.vault.settings import VaultConfiguration
+from caserver.server.providers.vault.trials import VaultTrials
 from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, RootID
 from caserver.server.state.views.lineage import lineage
@@ -110,12 +110,13 @@ class VaultProvider:
 
     async def inspect(self) -> Inspection:
         """Find the root, and check token, paths and permissions without writing anything."""
-        await permissions.check_token(self._session)
-        survey = await self._survey()
+        paths = (self._root_engine.full_path, self._intermediate_engine.full_path)
+        async with tokens.checked_token(self._session, paths):
+            survey = await self._survey()
+            needed = self._permissions(survey, generate=survey.chain is None)
+            await permissions.require(self._session, needed)
         chain = survey.chain
         pem = None if chain is None else chain.root
-        needed = self._permissions(survey, generate=pem is None)
-        await permissions.require(self._session, needed)
         is_new = self._issuers is None  # only a new cluster asks who else has used the paths
         keys = await self._intermediate_engine.keys() if is_new and survey.intermediate.is_pki else {}
         roots = await self._root_engine.issuers() if is_new and chain else ()
@@ -124,7 +125,7 @@ class VaultProvider:
             root_id=None if pem is None else RootID(describe(pem).id),
             root_pem=pem,
             warnings=(
-                *self._token_warnings(),
+                *tokens.change_warnings(self._session, self._clock.now()),
                 *survey.warnings,
                 *(self._expiry_warnings(chain, self._clock.now()) if chain else ()),
             ),
@@ -207,6 +208,19 @@ class VaultProvider:
                 leaf_ttl=self._configuration.effective.leaf_ttl,
             )
         return await self._health.check(now)
+
+    async def run_trial(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
+        """Call ``sign``, unless the token has a limited number of uses."""
+        return await self._trials.sign(sign)
+
+    async def check_credentials(self, now: datetime) -> TrialResult:
+        """Ask Vault whether the token of this server may sign leaves."""
+        return await self._trials.check_credentials(now)
+
+    @cached_property
+    def _trials(self) -> VaultTrials:
+        issuers = self._require_issuers()
+        return VaultTrials(self._intermediate_engine, issuer_id=issuers.issuer, role=issuers.role, clock=self._clock)
 
     @cached_property
     def _session(self) -> VaultSession:
@@ -307,13 +321,6 @@ class VaultProvider:
                 mount=is_own and mount.managed,
             ),
         ]
-
-    def _token_warnings(self) -> tuple[str, ...]:
-        lease = self._session.lease
-        if lease is None or lease.renewable or self._session.can_log_in:
-            return ()
-        expires = format_time(self._clock.now() + timedelta(seconds=lease.ttl))
-        return (f"the Vault token cannot be renewed; no leaf can be signed after {expires}",)
 
     def _expiry_warnings(self, chain: GivenChain, now: datetime) -> tuple[str, ...]:
         where = _shown(self._root_engine)

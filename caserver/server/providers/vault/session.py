@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -19,22 +20,24 @@ from msgspec import Struct
 
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Workers
-from caserver.common.text.fields import Secret
+from caserver.common.text.fields import Fault, Secret
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer, is_redirect
 from caserver.server.providers.vault.connection import Connection
 from caserver.server.providers.vault.endpoint import Login, VaultServer, resolve
-from caserver.server.providers.vault.lockout import Attempt, Lockout
+from caserver.server.providers.vault.lockout import Attempt, Lockout, login_risk
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal, token_problem
 from caserver.server.providers.vault.tls_files import read_text
+from caserver.server.providers.vault.token_facts import TokenFacts, TokenSource
 
 DEADLINE = 10.0  # seconds for a request, including the wait for a thread
 LOGIN_PAUSE = 5.0  # seconds between two logins; otherwise each refused request would cause one
+_TRIAL_LOGIN_PAUSE_MAX = 3600.0  # seconds
 HEALTH_PATH = "sys/health?standbyok=true"
 _SLACK = 0.5  # seconds; the deadline of the event loop comes first, because its message names the timeout
 _ELECTION = 2.0  # seconds for which a standby may redirect while Vault changes its leader
 _ELECTION_PAUSE = 0.1  # seconds
-_LOOKUP = "auth/token/lookup-self"
+LOOKUP_PATH = "auth/token/lookup-self"
 _HEALTH: Mapping[int, str] = {
     HTTPStatus.SERVICE_UNAVAILABLE: "is sealed",
     HTTPStatus.NOT_IMPLEMENTED: "is not initialized",
@@ -60,6 +63,7 @@ class Sessions:
         session = self._open.get(endpoint)
         if session is None:
             session = self._open[endpoint] = self._new(endpoint, self._lockouts[endpoint.address])
+        session.source = TokenSource.of(endpoint, from_environment=vault.token is None)
         return session
 
 
@@ -75,6 +79,16 @@ class Lease(Struct, frozen=True):
         return self.ttl - (monotonic - self.since)
 
 
+class Trial(Struct):
+    """What has happened to the requests of one trial."""
+
+    was_denied: bool = False
+
+
+# A trial takes the path of a real leaf, so no argument tells their requests apart.
+_trial: ContextVar[Trial | None] = ContextVar("trial", default=None)
+
+
 class VaultSession:
     """Requests to one server with one token."""
 
@@ -83,6 +97,9 @@ class VaultSession:
     ) -> None:
         self.endpoint = endpoint
         self.lease: Lease | None = None  # None: not known yet, or the token never expires
+        self.facts: TokenFacts | None = None  # None: not known yet
+        self.source = TokenSource.of(endpoint, from_environment=False)
+        self.is_refused = False  # Vault has refused the latest lookup of the token
         self._clock = clock
         self._workers = workers
         self._pool_size = pool_size
@@ -92,11 +109,38 @@ class VaultSession:
         self._pause_ends = -inf  # monotonic
         self._login_error: CaserverError | None = None  # of the latest login
         self._lockout = lockout
+        self._unwrapped: Secret | None = None  # the latest token that has proven to be no wrapping token
+        self._trial_login_at = -inf  # monotonic
+        self._trial_login_pause = LOGIN_PAUSE
 
     @property
     def can_log_in(self) -> bool:
         """Whether an auth method or a token file can provide a new token."""
         return self.endpoint.login is not None or self.endpoint.token_file is not None
+
+    @property
+    def has_use_limit(self) -> bool:
+        """Whether each request is known to take one of the token's uses."""
+        return self.facts is not None and self.facts.has_use_limit
+
+    @property
+    def refusal(self) -> str:
+        """Cause and remedy for a token that Vault no longer accepts."""
+        if self.has_use_limit:
+            return f"{self.source.name} has used up its limited requests (num_uses): {self.source.lasting_remedy}"
+        return f"{self.source.name} has expired or was revoked: {self.source.remedy}"
+
+    @contextmanager
+    def trial(self) -> Iterator[Trial]:
+        """Mark the requests of this task as a trial. A missing permission then causes few logins, or none."""
+        trial = Trial()
+        mark = _trial.set(trial)
+        try:
+            yield trial
+            self._trial_login_at = -inf
+            self._trial_login_pause = LOGIN_PAUSE
+        finally:
+            _trial.reset(mark)
 
     async def call(
         self,
@@ -111,17 +155,49 @@ class VaultSession:
         """Send a request below ``/v1/``; log in again if the token is invalid, or lacks a permission that is not ``optional``.
 
         A refusal (status 400, 403, 404) is an answer. ProviderUnavailable if the server cannot be reached, fails or is
-        sealed. ProviderRefused if the login is refused. InvalidConfig if a file of this server is not usable.
+        sealed. ProviderRefused if the login is refused, or a token that a new ``Token`` would not repair. InvalidConfig if a
+        file of this server is not usable.
         """
         return await self._within(deadline, partial(self._call, method, path, body, namespace, optional=optional))
 
     async def look_up_token(self) -> Answer:
-        """Ask the server for the expiry of the token."""
-        answer = await self.call("get", _LOOKUP)
+        """Ask the server for the expiry and the limits of the token."""
+        answer = await self.call("get", LOOKUP_PATH)
         if answer.ok:
             expires = answer.data.get("expire_time") is not None  # in its last second, a token also has the ttl 0
             self._set_lease(answer.data.get("ttl") if expires else None, answer.data.get("renewable"))
+            self.facts = TokenFacts.read(answer.data)
+            self.is_refused = False
         return answer
+
+    async def require_unwrapped(self) -> None:
+        """Raise ProviderRefused for a wrapping token. Any other request would take its only use."""
+        if self.facts is None or self.is_refused:
+            await self.read_token_file()
+        token = self._token
+        if token is None or self.facts is not None or token == self._unwrapped:
+            return
+        answer = await self._without_token("post", "sys/wrapping/lookup", {"token": token.reveal()})
+        if answer.ok and "creation_path" in answer.data:
+            remedy = "run `vault unwrap` with it, and use the token that this prints"
+            raise ProviderRefused(str(Fault(self.source.key, f"{self.source.name} is a wrapping token", remedy)))
+        if not answer.failed:
+            self._unwrapped = token
+
+    async def read_token_file(self) -> None:
+        """Use the token that ``TokenFile`` has now, if there is such a file; InvalidConfig if it is not usable."""
+        if self.endpoint.token_file is None:
+            return
+        token = Secret(_valid_token(await self._workers.run(read_text, self.endpoint.token_file, "TokenFile")))
+        if token != self._token:
+            self._use(token, None)
+
+    async def check_without_login(self) -> None:
+        """Read the files of the login, and reach the server; raises like ``call``."""
+        if self.endpoint.login is not None:
+            await self._login_params(self.endpoint.login)
+        answer = await self._without_token("get", HEALTH_PATH, namespace="")
+        await self._within(DEADLINE, partial(self._require_working, answer))
 
     async def renew_token(self) -> Answer:
         """Renew the token."""
@@ -137,6 +213,8 @@ class VaultSession:
 
     async def try_log_in(self) -> bool:
         """Replace a valid token if that is possible, because it keeps the policies of its login."""
+        if _trial.get() is not None and not self._take_trial_login():
+            return False
         with suppress(CaserverError):
             return await self._within(DEADLINE, partial(self._replace_token, self._token))
         return False
@@ -150,6 +228,21 @@ class VaultSession:
             if changed is not None:
                 self._connection = changed  # requests in progress finish on the old one
                 _log.info("reloaded the TLS files for Vault", address=self.endpoint.address)
+
+    def _take_trial_login(self) -> bool:
+        """Return whether a failing trial may replace a valid token. Vault stores each token, so the pauses double."""
+        if self.endpoint.login is None:
+            return True
+        if login_risk(self.endpoint.login) or self._clock.monotonic() < self._trial_login_at:
+            return False
+        self._trial_login_at = self._clock.monotonic() + self._trial_login_pause
+        self._trial_login_pause = min(2 * self._trial_login_pause, _TRIAL_LOGIN_PAUSE_MAX)
+        return True
+
+    async def _without_token(
+        self, method: str, path: str, body: Mapping[str, Any] | None = None, *, namespace: str | None = None
+    ) -> Answer:
+        return await self._within(DEADLINE, lambda ends: self._send(method, path, body, namespace=namespace, ends=ends))
 
     async def _within(self, deadline: float, step: Callable[[float], Awaitable[_T]]) -> _T:
         """Run ``step``, which takes the monotonic end of the deadline."""
@@ -171,17 +264,34 @@ class VaultSession:
         if self._token is None:
             await self._replace_token(None, ends)
         token = self._token
-        send = partial(self._send, ends=ends)
-        answer = await send(method, path, body, namespace=namespace, token=token)
-        # Vault answers 403 both to an invalid token and to a missing permission.
-        if answer.denied and (path == _LOOKUP or (await send("get", _LOOKUP, token=token)).denied):
-            answer = replace(answer, invalid_token=True)
+        send = partial(self._send_with_token, method, path, body, namespace, ends)
+        answer = await send()
+        if answer.invalid_token:
             await self._replace_token(token, ends)
         elif answer.denied and not optional:
             await self.try_log_in()
         if answer.denied and self._token != token:
-            answer = await send(method, path, body, namespace=namespace, token=self._token)
+            answer = await send()
         await self._require_working(answer, ends)
+        if answer.denied and (trial := _trial.get()) is not None:
+            trial.was_denied = True
+        if answer.invalid_token and path != LOOKUP_PATH and (self.has_use_limit or not self.source.is_shared):
+            request = f"{method.upper()} {path}"
+            raise ProviderRefused(
+                f"Vault at {self.endpoint.address} refused {request}: {answer.reason}\n{self.refusal}"
+            )
+        return answer
+
+    async def _send_with_token(
+        self, method: str, path: str, body: Mapping[str, Any] | None, namespace: str | None, ends: float
+    ) -> Answer:
+        token = self._token
+        send = partial(self._send, token=token, ends=ends)
+        answer = await send(method, path, body, namespace=namespace)
+        # Vault answers 403 both to an invalid token and to a missing permission.
+        if answer.denied and (path == LOOKUP_PATH or (await send("get", LOOKUP_PATH)).denied):
+            self.is_refused |= token == self._token
+            return replace(answer, invalid_token=True)
         return answer
 
     async def _require_working(self, answer: Answer, ends: float) -> None:
@@ -228,10 +338,8 @@ class VaultSession:
 
     async def _log_in(self, ends: float) -> None:
         """Obtain a new token. During the pause after a failed login, repeat its error."""
-        login, token_file = self.endpoint.login, self.endpoint.token_file
-        if token_file is not None:
-            self._token = Secret(_valid_token(await self._workers.run(read_text, token_file, "TokenFile")))
-            self.lease = None
+        await self.read_token_file()
+        login = self.endpoint.login
         if login is None:
             return
         if self._login_error and self._clock.monotonic() < self._pause_ends:
@@ -246,10 +354,14 @@ class VaultSession:
             raise
         self._login_error = None
 
-    async def _send_login(self, login: Login, ends: float, *, has_worked: bool) -> None:
+    async def _login_params(self, login: Login) -> dict[str, str]:
         params = {key: secret.reveal() for key, secret in login.params}
         for key, file in login.files:
             params[key] = (await self._workers.run(read_text, file, f"AuthMethod.Params, file of {key}")).strip()
+        return params
+
+    async def _send_login(self, login: Login, ends: float, *, has_worked: bool) -> None:
+        params = await self._login_params(login)
         path = f"auth/{login.mount_path}/login"
         if login.type == "userpass":
             path += f"/{params.pop('username')}"
@@ -266,9 +378,15 @@ class VaultSession:
         token = answer.auth.get("client_token")
         if not answer.ok or not isinstance(token, str) or token_problem(token) is not None:
             raise ProviderRefused(f"{refused}: status {answer.status}; {remedy}")
-        self._token = Secret(token)
+        self._use(Secret(token), TokenFacts.read(answer.auth))
         self._set_lease(answer.auth.get("lease_duration") or None, answer.auth.get("renewable"))
         _log.info("logged in to Vault", address=self.endpoint.address, method=login.type)
+
+    def _use(self, token: Secret, facts: TokenFacts | None) -> None:
+        self._token = token
+        self.facts = facts
+        self.lease = None
+        self.is_refused = False
 
     def _set_lease(self, ttl: object, renewable: object) -> None:
         self.lease = Lease(ttl, renewable is True, self._clock.monotonic()) if isinstance(ttl, int) else None

@@ -1,0 +1,190 @@
+"""Finds out by trials whether this server can sign. Every server runs them, because each one may become the leader.
+
+The leader has a trial leaf signed and checked like any other leaf. A follower signs nothing: it opens the key, and its
+provider checks the credentials. A refused leaf only starts a trial, so the bad request of one caller is no fault.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from math import inf
+
+import structlog
+
+from caserver.common.awaiting import first, shielded, wait_at_most, within
+from caserver.common.environment import Clock, epoch_seconds
+from caserver.errors import CaserverError, Corrupt, NotInitialized
+from caserver.server.authority.ca_keys import CAKeys, Issuer
+from caserver.server.authority.clock_guard import ClockGuard
+from caserver.server.authority.key_reach import KeyReach
+from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth, Symptom, Symptoms
+from caserver.server.providers.ports import TRIAL_INTERVAL, Provider, TrialResult
+from caserver.server.raft.ports import Leadership
+from caserver.server.state.log import Log
+from caserver.server.state.stored.model import HOUR, CAState, Index
+
+TIMEOUT = 5.0  # seconds for one trial
+PAUSE_MIN = 1.0  # seconds between an occasion and its trial, and between the trials of callers
+RETRY = 2.0  # seconds after a failed trial
+LATE_RETRY = 15.0  # the same, once trials have failed for ``TRIAL_INTERVAL``
+
+_log = structlog.get_logger("caserver.authority.signing_trials")
+
+_Subject = tuple[bool, int, Index, Index]
+
+
+def _subject(state: CAState, leadership: Leadership) -> _Subject:
+    """Select what a trial tests: the role of this server, the issuer and the configuration."""
+    return leadership.is_leader, state.ca_epoch, state.configuration_index, state.restored_index
+
+
+class SigningTrials:
+    """The trials of one server, and their latest result."""
+
+    def __init__(
+        self,
+        log: Log,
+        *,
+        keys: CAKeys,
+        sign: Callable[[Issuer], Awaitable[None]],
+        health: ProviderHealth,
+        reach: KeyReach,
+        guard: ClockGuard,
+        clock: Clock,
+    ) -> None:
+        """``sign`` has a trial leaf signed, and raises the error that a real leaf would get."""
+        self._log = log
+        self._keys = keys
+        self._sign = sign
+        self._health = health
+        self._reach = reach
+        self._guard = guard
+        self._clock = clock
+        self._latest = TrialResult(unchecked="not tried yet")
+        self._failing_since = 0.0  # monotonic
+        self._warnings = Symptoms(clock)
+        self._running: asyncio.Task[None] | None = None
+        self._asked_at = -inf  # monotonic
+        # An external provider keeps its session. So neither a trial nor an election costs another login.
+        self._kept: tuple[_Subject, Provider] | None = None
+
+    @property
+    def ability(self) -> Ability:
+        """The latest result, with the other problems of the provider."""
+        if self._log.state.active_root is None:
+            return Ability((), "")
+        others = self._health.symptoms if self._log.leadership.is_leader else self._warnings
+        return Ability((*self._failure(), *others.present()), self._latest.unchecked)
+
+    async def try_now(self) -> Ability:
+        """Run a trial and the health check. Callers within one second share them."""
+        if self._clock.monotonic() >= self._asked_at + PAUSE_MIN:
+            self._asked_at = self._clock.monotonic()
+            self._health.check_now()
+            self._start()
+        await wait_at_most(self._clock, TIMEOUT + PAUSE_MIN / 2, self._results())
+        return self.ability
+
+    async def run(self) -> None:
+        """Run trials until cancelled."""
+        try:
+            while True:
+                await self._clock.sleep(PAUSE_MIN)
+                subject = _subject(self._log.state, self._log.leadership)
+                self._health.doubt.clear()
+                await shielded(self._start())
+                await wait_at_most(self._clock, self._pause() - PAUSE_MIN, self._occasion(subject))
+        finally:
+            if self._running is not None:
+                self._running.cancel()
+                await asyncio.wait([self._running])
+            self._kept = None
+
+    async def _occasion(self, subject: _Subject) -> None:
+        await first(self._log.changed(_subject, subject), self._health.doubt.wait())
+
+    async def _results(self) -> None:
+        if self._running is not None:
+            await asyncio.wait([self._running])
+        await self._health.checked()
+
+    def _failure(self) -> tuple[Symptom, ...]:
+        cause = self._latest.failure
+        if not cause or self._reach.problem:  # shown as KeyUnreachable
+            return ()
+        node = self._log.leadership.node
+        lasted = self._clock.monotonic() - self._failing_since
+        if self._log.leadership.is_leader:
+            return (Symptom("SigningFails", f"the leader {node} cannot sign leaves: {cause}", lasted),)
+        return (Symptom("CannotSignAsLeader", f"{node} could not sign if it became the leader: {cause}", lasted),)
+
+    def _pause(self) -> float:
+        if not self._latest.failure:
+            return max(RETRY, self._latest.try_again_in)
+        return RETRY if self._clock.monotonic() - self._failing_since < TRIAL_INTERVAL else LATE_RETRY
+
+    def _start(self) -> asyncio.Task[None]:
+        if self._running is None or self._running.done():
+            self._running = asyncio.ensure_future(self._try())
+        return self._running
+
+    async def _try(self) -> None:
+        subject = _subject(self._log.state, self._log.leadership)
+        trial = self._as_leader if self._log.leadership.is_leader else self._as_follower
+        try:
+            result = await within(self._clock, TIMEOUT, trial(subject))
+        except NotInitialized:
+            return
+        except TimeoutError:
+            result = TrialResult(f"the CA provider did not answer within {TIMEOUT:g} s; check it, and the way to it")
+        except (CaserverError, Corrupt) as exc:
+            result = TrialResult(str(exc))
+        except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
+            _log.exception("a trial of the CA provider failed because of a bug")
+            result = TrialResult("internal error, see the log of this server")
+        if subject == _subject(self._log.state, self._log.leadership):
+            self._note(result)
+        else:  # a former issuer may have been deleted meanwhile
+            self._health.doubt.set()
+
+    async def _as_leader(self, subject: _Subject) -> TrialResult:
+        issuer = self._keys.issuer(self._log.state)
+        try:
+            now = epoch_seconds(self._clock)
+            if self._guard.fault() or now < issuer.not_before:
+                return TrialResult(unchecked="the clock of this server may be wrong")
+            if now >= issuer.not_after:
+                return TrialResult(unchecked="the issuing certificate has expired", try_again_in=HOUR)
+            if self._reach.problem:  # it repeats its own signature, and reports the cause
+                return TrialResult(try_again_in=LATE_RETRY)
+            if not self._reach.key_made_ago:
+                return TrialResult(unchecked="the device is making a key", try_again_in=RETRY)
+            return await issuer.provider.run_trial(partial(self._sign, issuer))
+        finally:
+            self._keep(subject, issuer)
+
+    async def _as_follower(self, subject: _Subject) -> TrialResult:
+        if self._kept is not None and self._kept[0] == subject:
+            return await self._kept[1].check_credentials(self._clock.now())
+        issuer = self._keys.open_issuer(self._log.state)
+        try:
+            return await issuer.provider.check_credentials(self._clock.now())
+        finally:
+            self._keep(subject, issuer)
+
+    def _keep(self, subject: _Subject, issuer: Issuer) -> None:
+        """Keep a provider after it has taken over the session of the former one. An open CA key is never kept."""
+        self._kept = None if issuer.signs_here else (subject, issuer.provider)
+
+    def _note(self, result: TrialResult) -> None:
+        if result.failure and not self._latest.failure:
+            self._failing_since = self._clock.monotonic()
+            self._health.doubt.set()  # after the trial of a caller, the loop must go on
+            _log.warning("a trial shows that this server cannot sign", error=result.failure)
+        elif self._latest.failure and not result.failure:
+            _log.info("trials of the CA provider no longer fail")
+        self._latest = result
+        node = self._log.leadership.node
+        self._warnings.update((code, f"{node}: {reason}") for code, reason in result.warnings)
