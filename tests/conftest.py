@@ -20,6 +20,7 @@ from tests.testkit.processes.preloaded import Templates
 if TYPE_CHECKING:
     from tests.testkit.programs.openbao import Server
     from tests.testkit.programs.vault import VaultLab
+    from tests.testkit.programs.vault_cluster import Balancer, VaultCluster
 
 LONGEST = (
     "fault/drill",
@@ -130,6 +131,38 @@ def hashicorp(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         pytest.skip("HashiCorp Vault is not on the PATH")
     with in_memory(tmp_path_factory.mktemp("hashicorp"), program) as server:
         yield server
+
+
+@pytest.fixture(scope="module")
+def vault_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VaultCluster]:
+    """Start three OpenBao servers for the tests of one file. A test that causes a failover ends with ``repair``."""
+    from tests.testkit.programs.vault_cluster import three_servers
+
+    with three_servers(tmp_path_factory.mktemp("vault-cluster")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def vault_balancer(vault_cluster: VaultCluster) -> Iterator[Balancer]:
+    if shutil.which("haproxy") is None:
+        pytest.skip("needs Debian's package haproxy")
+    with vault_cluster.haproxy() as balancer:
+        yield balancer
+
+
+@pytest.fixture
+def at_active(vault_cluster: VaultCluster) -> Server:
+    return vault_cluster.active()
+
+
+@pytest.fixture
+def at_standby(vault_cluster: VaultCluster) -> Server:
+    return vault_cluster.standbys()[0]
+
+
+@pytest.fixture
+def behind_haproxy(vault_balancer: Balancer) -> Server:
+    return vault_balancer.to_all
 
 
 @pytest.fixture

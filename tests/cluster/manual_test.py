@@ -15,6 +15,7 @@ import pytest
 from tests.testkit.manual import all_compared, blocks, compare, steps
 from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
 from tests.testkit.programs import softhsm
+from tests.testkit.programs.vault_programs import IN_A_CLUSTER
 
 BOOTSTRAP, ENABLE = blocks("reference/access-control.md#turn-acls-on")
 TOKEN = [*steps("guides/tokens.md#create-a-token"), steps("guides/tokens.md#check")[0]]
@@ -143,7 +144,12 @@ def test_the_manual_moves_to_an_hsm_and_back(tmp_path):
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs Debian's package jq")
-@pytest.mark.parametrize("below_company", [False, True], ids=["generated", "company"])
+@pytest.mark.parametrize(
+    ("vault_server", "below_company"),
+    [("openbao", True), *((entry, False) for entry in IN_A_CLUSTER)],
+    ids=["company", *IN_A_CLUSTER],
+    indirect=["vault_server"],
+)
 def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vault_server, below_company):
     now = """caserver connect ca get-config | jq -r '"now " + .Provider + " " + .Config.LeafCertTTL'"""
     commands = [

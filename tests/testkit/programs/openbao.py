@@ -134,13 +134,20 @@ class Server:
             time.sleep(POLL)
 
     def call(
-        self, method: str, path: str, body: Any = None, *, token: str | None = None, namespace: str = ""
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        token: str | None = None,
+        namespace: str = "",
+        timeout: float = 30.0,
     ) -> tuple[int, Any]:
         """Send a request; return the status and the body, parsed if it is JSON."""
         headers = {"X-Vault-Token": self.token if token is None else token}
         if namespace:
             headers["X-Vault-Namespace"] = namespace
-        return self._exchange(method, path, body, headers, timeout=30.0)
+        return self._exchange(method, path, body, headers, timeout=timeout)
 
     def ask(self, method: str, path: str, body: Any = None, *, namespace: str = "") -> Any:
         """Send a request that must succeed, and return its data."""

@@ -14,7 +14,15 @@ from pathlib import Path
 import pytest
 
 from tests.testkit.processes.cluster import LOOPBACK, dies_with_us, free_ports, give_back, wait_for
-from tests.testkit.programs.openbao import HTTP_ACTIVE, HTTP_SEALED, HTTP_UNINITIALISED, Server, binary, raft_settings
+from tests.testkit.programs.openbao import (
+    HTTP_ACTIVE,
+    HTTP_SEALED,
+    HTTP_UNINITIALISED,
+    Server,
+    binary,
+    raft_settings,
+    unique,
+)
 
 NAMES = ("v1", "v2", "v3")
 HTTP_STANDBY = 429
@@ -81,6 +89,15 @@ class VaultCluster:
         for server in self.servers:
             wait_serving(server)
 
+    def wait_replicated(self) -> None:
+        """Wait until the standbys have all earlier writes."""
+        path = f"cubbyhole/{unique('mark')}"
+        self.active().ask("POST", path, {"is": "replicated"})
+        wait_for(
+            "Vault's standbys to catch up",
+            lambda: all(server.call("GET", path)[0] == http.client.OK for server in self.standbys()) or None,
+        )
+
     @contextmanager
     def haproxy(self) -> Iterator[Balancer]:
         """Run HAProxy in front of the servers."""
@@ -103,11 +120,12 @@ class VaultCluster:
 
 
 def wait_serving(server: Server) -> None:
-    """Wait until a write succeeds on a new connection to this address, as it would with curl."""
+    """Wait until writes succeed on new connections to this address, as with curl, whichever server a balancer takes."""
+    write = partial(server.call, "POST", "cubbyhole/probe", {"is": "serving"}, timeout=2.0)
 
     def writes() -> bool | None:
         try:
-            return server.call("POST", "cubbyhole/probe", {"is": "serving"})[0] == http.client.NO_CONTENT or None
+            return all(write()[0] == http.client.NO_CONTENT for _ in NAMES) or None
         except (OSError, http.client.HTTPException):
             return None
 

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any
 
+import msgspec
+
+MOUNTS_PATH = "sys/internal/ui/mounts"  # the engines that the caller may use; it needs no permission and no token
 _ERRORS_MAX = 400  # characters, enough for the longest DNS name; the page of a proxy can be long
 # Vault reports these with status 500.
 _NOT_FOUND = ("no default issuer", "unable to find pki issuer")
+
+
+class Position(msgspec.Struct, frozen=True):
+    """How far a server of OpenBao has applied the writes of its cluster: the header ``X-Vault-Index``, before Base64."""
+
+    cluster: str
+    value: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +34,7 @@ class Answer:
     text: str = field(default="", repr=False)  # the body, if it is not JSON
     errors: str = ""  # of a refusal, in the words of the server
     invalid_token: bool = False  # it was denied, and so is the lookup of the token itself
+    cluster: str = ""  # the ID of an OpenBao cluster with standbys that answer by themselves
 
     @property
     def ok(self) -> bool:
@@ -54,8 +66,8 @@ def is_redirect(status: int) -> bool:
     return HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST
 
 
-def parse_answer(status: int, content_type: str, body: bytes) -> Answer:
-    """Parse the body of an answer; anything else than a JSON object is text."""
+def parse_answer(status: int, content_type: str, body: bytes, index: str = "") -> Answer:
+    """Parse the body of an answer and its header ``X-Vault-Index``; anything else than a JSON object is text."""
     text = body.decode("utf-8", "replace")
     content = None
     if content_type.startswith("application/json"):
@@ -75,7 +87,16 @@ def parse_answer(status: int, content_type: str, body: bytes) -> Answer:
         data=_mapping(document.get("data", document)),  # sys/health has no envelope
         auth=_mapping(document.get("auth")),
         text="" if document else text,
+        cluster=_cluster_of(index),
     )
+
+
+def _cluster_of(index: str) -> str:
+    try:
+        position = msgspec.json.decode(base64.b64decode(index), type=Position)
+    except (ValueError, RecursionError, msgspec.DecodeError):
+        return ""
+    return position.cluster if position.value.isdecimal() else ""
 
 
 def _mapping(value: object) -> Mapping[str, Any]:

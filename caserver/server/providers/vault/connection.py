@@ -1,4 +1,4 @@
-"""HTTP connections to one Vault server: the only user of hvac.
+"""HTTP connections to one address of Vault: the only user of hvac.
 
 Requests block, so worker threads run them. Every request has a deadline and a limit for its answer. Redirects are not followed;
 proxy settings and VAULT_* variables of the environment are ignored. Errors never quote the HTTP libraries, whose texts can
@@ -10,6 +10,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Mapping
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -24,6 +25,7 @@ from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer, is_redirect, parse_answer
 from caserver.server.providers.vault.endpoint import VaultServer
+from caserver.server.providers.vault.standbys import Request, Standbys
 from caserver.server.providers.vault.tls_files import Certificates, read_certificates, tls_context
 
 CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
@@ -67,6 +69,7 @@ class Connection:
         self._certificates = certificates
         self._clock = clock
         self._pool_size = pool_size
+        self._standbys = Standbys()
         verify = not endpoint.tls_skip_verify
         context = None if certificates is None else tls_context(certificates, verify=verify)
         http = _NoRedirects()
@@ -113,29 +116,46 @@ class Connection:
         ends: float,
     ) -> Answer:
         """Send one request below ``/v1/``; ProviderUnavailable without a usable answer before ``ends`` (monotonic)."""
-        headers = {"Accept-Encoding": "identity"}
-        if token is not None:
-            headers["X-Vault-Token"] = token.reveal()
-        if namespace:
-            headers["X-Vault-Namespace"] = namespace
+        return self._standbys.ask(Request(method, path, body, namespace, token), partial(self._exchange, ends=ends))
+
+    def _exchange(self, request: Request, ends: float) -> Answer:
+        answer = self._attempt(request, ends)
+        if answer.status == HTTPStatus.SERVICE_UNAVAILABLE:  # sealed, so nothing was done; another server may be active
+            return self._attempt(request, ends)
+        return answer
+
+    def _attempt(self, request: Request, ends: float) -> Answer:
         left = ends - self._clock.monotonic()
         if left <= 0:
             raise self._unavailable("did not answer in time")
         try:
             with self._client.adapter.request(
-                method,
-                f"/v1/{path}",
-                headers=headers,
-                json=body,
+                request.method,
+                f"/v1/{request.path}",
+                headers={"Accept-Encoding": "identity", **request.headers},
+                json=request.body,
                 raise_exception=False,
                 stream=True,
                 timeout=(min(CONNECT_TIMEOUT, left), left),
             ) as response:
-                return self._answer(response, token, ends)
+                answer = self._answer(response, request.token, ends)
         except (requests.RequestException, urllib3.exceptions.HTTPError, OSError) as exc:
+            self._drop_pool()
             raise self._unavailable(_network_problem(exc)) from None  # the cause can contain the token
         except UnicodeError:
             raise self._unavailable("does not speak HTTP") from None
+        if answer.failed or is_redirect(answer.status):
+            self._drop_pool()
+        return answer
+
+    def _drop_pool(self) -> None:
+        """Use new connections from now on. Requests in progress finish on the old ones.
+
+        A load balancer or DNS chooses the server only for a new connection. The open connections would lead to a sealed
+        or lost server for as long as we keep them busy.
+        """
+        self._client.adapter.close()
+        self._standbys = Standbys()
 
     def _answer(self, response: requests.Response, token: Secret | None, ends: float) -> Answer:
         status = response.status_code
@@ -148,7 +168,8 @@ class Connection:
         body = self._body(response, ends)
         if token is not None and status >= HTTPStatus.BAD_REQUEST:  # errors are shown
             body = body.replace(token.reveal().encode(), REDACTED.encode())
-        answer = parse_answer(status, response.headers.get("Content-Type", ""), body)
+        headers = response.headers
+        answer = parse_answer(status, headers.get("Content-Type", ""), body, headers.get("X-Vault-Index", ""))
         if answer.says("client sent an http request to an https server"):
             raise self._unavailable("expects TLS: the address must begin with https://")
         return answer

@@ -30,6 +30,7 @@ from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs import openssl, tokens
 from tests.testkit.programs.softhsm import Token
 from tests.testkit.programs.vault import VaultLab, listed, now, order
+from tests.testkit.programs.vault_programs import IN_A_CLUSTER
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
 KINDS = ("consul", "pkcs11", "vault")
@@ -47,10 +48,15 @@ def case(*values: str):
     )
 
 
+def in_a_cluster(*kinds: str) -> list:
+    return [pytest.param(*kinds, entry, marks=pytest.mark.slow) for entry in IN_A_CLUSTER]
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "subject" in metafunc.fixturenames:
         others = () if "_names_" in metafunc.function.__name__ else OTHER_MODULES  # a module sees no names
         cases = [case(kind, each) for kind in (*KINDS, *others) for each in programs(kind)]
+        cases += in_a_cluster("vault")
         metafunc.parametrize(("subject", "vault_server"), cases, indirect=True)
 
 
@@ -250,7 +256,8 @@ async def test_a_later_leader_signs_with_the_same_keys(subject: Subject) -> None
 @pytest.mark.parametrize(
     ("old_kind", "new_kind", "vault_server"),
     [case(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)]
-    + [case(each, each, "openbao") for each in OTHER_MODULES],
+    + [case(each, each, "openbao") for each in OTHER_MODULES]
+    + in_a_cluster("vault", "vault"),
     indirect=["vault_server"],
 )
 @pytest.mark.parametrize(("old_key", "new_key"), [(("ec", 256), ("rsa", 2048)), (("rsa", 2048), ("ec", 256))])
