@@ -125,6 +125,16 @@ async def test_a_follower_reports_its_device_until_it_is_back(three):
     assert ("KeyUnreachable" in three["n2"].codes, three.leader) == (False, "n1")
 
 
+async def test_trials_sign_with_the_device_and_do_not_report_its_failure_again(three):
+    await three.start("pkcs11")
+    for names in ((), ("n1", "n2", "n3")):
+        three.unplug(*names)
+        await three.clock.advance(5)
+        for member in three.values():
+            ability = await member.server.authority.try_signing()
+            assert (ability.symptoms, ability.unchecked, "KeyUnreachable" in member.codes) == ((), "", bool(names))
+
+
 @pytest.mark.parametrize(("level", "kind"), [(3, "NotLeader"), (4, "DeviceBusy")])
 async def test_a_busy_device_is_reported_by_an_error_that_every_server_retries(three, level, kind):
     await three.start("pkcs11")

@@ -23,7 +23,8 @@ from caserver.server.state.log import Log
 from caserver.server.state.stored.model import CAState, Index
 
 TIMEOUT = 30.0  # seconds for one check
-PAUSE_MIN, PAUSE_MAX = 1.0, 3600.0  # seconds between two checks
+PAUSE_MIN = 1.0  # seconds between two checks
+PAUSE_MAX = 24 * 3600.0
 RETRY = 15.0  # seconds after a failed check
 
 _log = structlog.get_logger("caserver.authority.provider_health")

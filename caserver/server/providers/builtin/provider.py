@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from caserver.common.lane import Lane
 
 ROOT_BACKDATED = 300  # seconds; no leaf may start before its root
-_HEALTH_INTERVAL = 3600.0  # seconds
+_HEALTH_INTERVAL = 24 * 3600.0  # seconds
 # Nothing outside can break a key in this process, and ``authority/key_reach.py`` signs with a device every few seconds.
-_PASSED = TrialResult(try_again_in=24 * 3600.0)
+_PASSED = TrialResult(try_again_in=_HEALTH_INTERVAL)
 _P224_BITS = 224
 _MLDSA_THREADS = 2  # that sign leaves; their checks take a third one, and the fourth stays free for other work
 

@@ -9,9 +9,10 @@ import pytest
 
 from caserver.errors import CaserverError, ProviderRefused, ProviderUnavailable
 from caserver.server.authority.upkeep.provider_health import Ability
+from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl
-from tests.testkit.rigs.nodes import Node, build_node, leading_node
+from tests.testkit.rigs.nodes import Node, build_node, leading_node, running
 
 VAULT = {"Address": "https://vault:8200", "Token": "s.token", "RootPKIPath": "root", "IntermediatePKIPath": "inter"}
 ABLE = Ability((), "")
@@ -110,6 +111,25 @@ async def test_a_problem_of_the_provider_starts_trials_and_a_caller_sees_its_end
         assert [symptom.code for symptom in node.authority.ability.symptoms] == ["SigningFails", "ProviderUnavailable"]
         server.down = None
         assert await node.authority.try_signing() == ABLE
+
+
+async def test_a_follower_signs_nothing_and_keeps_its_failure_when_it_becomes_the_leader(node: Node) -> None:
+    follower = build_node(node.log.elsewhere("n2"), clock=node.clock, server=FakeVault(node.clock))
+    control(follower).failures.update(check_credentials=REFUSED, sign_leaves=REFUSED)
+    async with running(follower):
+        await node.clock.advance(31)
+        (symptom,) = follower.authority.ability.symptoms
+        assert (symptom.code, symptom.lasted, control(follower).calls) == ("CannotSignAsLeader", 30, [])
+        follower.log.become_leader()
+        await node.clock.advance(1)
+        symptom = follower.authority.ability.symptoms[0]
+        assert (symptom.code, symptom.lasted) == ("SigningFails", 31)
+
+
+async def test_a_follower_that_cannot_open_the_key_says_so(node: Node) -> None:
+    follower = build_node(node.log.elsewhere("n2"), keyring=Keyring([b"x" * 32]), server=FakeVault(node.clock))
+    (symptom,) = (await follower.authority.try_signing()).symptoms
+    assert symptom.reason.startswith("n2 could not sign if it became the leader: the key of the active root")
 
 
 async def test_nothing_is_unchecked_before_there_is_a_root() -> None:
