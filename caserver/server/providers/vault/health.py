@@ -22,6 +22,15 @@ HEALTHY_INTERVAL = 5.0  # seconds; a check sends three small requests
 PROBLEM_INTERVAL = 2.0  # seconds
 
 
+async def reload_certificates(session: VaultSession) -> list[Problem]:
+    """Use changed TLS files, or return why the former ones stay in use."""
+    try:
+        await session.reload_certificates()
+    except InvalidConfig as exc:
+        return [("VaultFilesRejected", f"the changed TLS files for Vault are not used: {exc.detail}")]
+    return []
+
+
 @dataclass(slots=True)
 class HealthCheck:
     """Checks one provider repeatedly."""
@@ -41,7 +50,7 @@ class HealthCheck:
 
     async def check(self, now: datetime) -> Health:
         """Run one check."""
-        file_problems = await self._reload_certificates()
+        file_problems = await reload_certificates(self.session)
         try:
             problems = await self._check_token(now)
             if not any(code == "VaultTokenRejected" for code, _ in problems):
@@ -64,13 +73,6 @@ class HealthCheck:
             token_renews_at=None if expires is None or needs_person else now.timestamp() + renews_in,
             warnings=self._token.warnings,
         )
-
-    async def _reload_certificates(self) -> list[Problem]:
-        try:
-            await self.session.reload_certificates()
-        except InvalidConfig as exc:
-            return [("VaultFilesRejected", f"the changed TLS files for Vault are not used: {exc.detail}")]
-        return []
 
     async def _check_token(self, now: datetime) -> list[Problem]:
         try:

@@ -122,7 +122,7 @@ class Lockout:
 def login_risk(login: Login | None) -> str:
     """Return why a trial must not use a login; empty if it may.
 
-    Vault does not tell how many uses a secret ID has left, and it adds up the failures of all servers.
+    A login does not show how many uses a secret ID has left, and Vault adds up the failures of all servers.
     """
     if login is None or _SECRET_OF.get(login.type) not in {key for key, _ in (*login.params, *login.files)}:
         return ""

@@ -15,7 +15,7 @@ from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.server.providers.vault.naming import PREFIX
 from caserver.server.providers.vault.session import LOOKUP_PATH, VaultSession
 
-_CHECK_PATH = "sys/capabilities-self"
+CHECK_PATH = "sys/capabilities-self"
 _CAPABILITIES = {"get": "read", "list": "list", "post": "update", "delete": "delete"}
 # Variable parts of a path, and their pattern in a policy.
 _PATTERNS = (
@@ -105,15 +105,26 @@ def for_cleanup(namespace: str, path: str) -> list[Permission]:
 
 async def require(session: VaultSession, needed: Sequence[Permission]) -> None:
     """Check the permissions of the token; InvalidConfig with a policy line for each missing one."""
+    if missing := await find_missing(session, needed):
+        raise InvalidConfig(missing_text(session, missing))
+
+
+async def find_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:
+    """Return the permissions that the token lacks; only that for ``CHECK_PATH`` if it may not even ask."""
     missing = await _all_missing(session, needed)
     if missing and await session.try_log_in():
         missing = await _all_missing(session, needed)
-    if missing:
-        lines = [
-            each.policy_line + (f"  # in namespace {each.namespace}" if each.namespace else "") for each in missing
-        ]
-        subject = "Token:" if session.source.is_shared else f"{session.source.key}: {session.source.name}"
-        raise InvalidConfig("\n".join([f"{subject} lacks permissions; add these lines to its policy:", *lines]))
+    return missing
+
+
+def missing_text(session: VaultSession, missing: Sequence[Permission]) -> str:
+    """Return the message with a policy line for each permission."""
+    subject = "Token:" if session.source.is_shared else f"{session.source.key}: {session.source.name}"
+    lines = [
+        permission.policy_line + (f"  # in namespace {permission.namespace}" if permission.namespace else "")
+        for permission in missing
+    ]
+    return "\n".join([f"{subject} lacks permissions; add these lines to its policy:", *lines])
 
 
 async def _all_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:
@@ -124,11 +135,11 @@ async def _all_missing(session: VaultSession, needed: Sequence[Permission]) -> l
 
 
 async def _missing(session: VaultSession, namespace: str, needed: Sequence[Permission]) -> list[Permission]:
-    answer = await session.call("post", _CHECK_PATH, {"paths": [each.path for each in needed]}, namespace=namespace)
+    answer = await session.call("post", CHECK_PATH, {"paths": [each.path for each in needed]}, namespace=namespace)
     if answer.denied:
-        return [Permission(namespace, _CHECK_PATH, ("update",))]
+        return [Permission(namespace, CHECK_PATH, ("update",))]
     if not answer.ok:
-        raise InvalidConfig(f"Vault at {session.endpoint.address} refused POST {_CHECK_PATH}: {answer.reason}")
+        raise InvalidConfig(f"Vault at {session.endpoint.address} refused POST {CHECK_PATH}: {answer.reason}")
     return [each for each in needed if not _is_granted(each, answer.data.get(each.path))]
 
 

@@ -82,7 +82,7 @@ class Lease(Struct, frozen=True):
 class Trial(Struct):
     """What has happened to the requests of one trial."""
 
-    was_denied: bool = False
+    was_denied: bool = False  # the token is invalid, or lacks a permission
 
 
 # A trial takes the path of a real leaf, so no argument tells their requests apart.
@@ -100,6 +100,7 @@ class VaultSession:
         self.facts: TokenFacts | None = None  # None: not known yet
         self.source = TokenSource.of(endpoint, from_environment=False)
         self.is_refused = False  # Vault has refused the latest lookup of the token
+        self.token_number = 0  # grows with each new token
         self._clock = clock
         self._workers = workers
         self._pool_size = pool_size
@@ -124,10 +125,17 @@ class VaultSession:
         return self.facts is not None and self.facts.has_use_limit
 
     @property
+    def has_expired(self) -> bool:
+        """Whether the known life of the token is over."""
+        return self.lease is not None and self.lease.left(self._clock.monotonic()) <= 0
+
+    @property
     def refusal(self) -> str:
         """Cause and remedy for a token that Vault no longer accepts."""
-        if self.has_use_limit:
-            return f"{self.source.name} has used up its limited requests (num_uses): {self.source.lasting_remedy}"
+        if self.has_use_limit and not self.has_expired:
+            return (
+                f"{self.source.name} has used up its requests (num_uses), or was revoked: {self.source.lasting_remedy}"
+            )
         return f"{self.source.name} has expired or was revoked: {self.source.remedy}"
 
     @contextmanager
@@ -137,8 +145,9 @@ class VaultSession:
         mark = _trial.set(trial)
         try:
             yield trial
-            self._trial_login_at = -inf
-            self._trial_login_pause = LOGIN_PAUSE
+            if not trial.was_denied:
+                self._trial_login_at = -inf
+                self._trial_login_pause = LOGIN_PAUSE
         finally:
             _trial.reset(mark)
 
@@ -265,8 +274,10 @@ class VaultSession:
             await self._replace_token(None, ends)
         token = self._token
         send = partial(self._send_with_token, method, path, body, namespace, ends)
+        # A token without any permission looks invalid, and so would each of its successors.
+        is_futile = _trial.get() is not None and self.is_refused and not self._login_error and not self.has_expired
         answer = await send()
-        if answer.invalid_token:
+        if answer.invalid_token and not is_futile:
             await self._replace_token(token, ends)
         elif answer.denied and not optional:
             await self.try_log_in()
@@ -384,6 +395,7 @@ class VaultSession:
 
     def _use(self, token: Secret, facts: TokenFacts | None) -> None:
         self._token = token
+        self.token_number += 1
         self.facts = facts
         self.lease = None
         self.is_refused = False

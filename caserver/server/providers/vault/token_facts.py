@@ -63,5 +63,5 @@ class TokenSource(Struct, frozen=True):
     def lasting_remedy(self) -> str:
         """How to get a token without limits."""
         if self.key == "AuthMethod":
-            return "set token_num_uses=0 in the role of AuthMethod in Vault"
+            return "set token_num_uses=0 in the role of AuthMethod in Vault; it applies from the next login or restart"
         return f"{self.remedy}; create the token with `vault token create -policy=POLICY -orphan -period=72h`"

@@ -48,7 +48,7 @@ async def checked_token(session: VaultSession, full_paths: Sequence[str]) -> Asy
 
 async def require_accepted(session: VaultSession) -> None:
     """Look up the token in use, unless that is known to take one of its uses; ProviderRefused with the remedy."""
-    if session.has_use_limit and not session.is_refused:
+    if session.has_use_limit and not session.is_refused and not session.has_expired:
         return
     await session.require_unwrapped()
     answer = await session.look_up_token()
@@ -100,6 +100,8 @@ class TokenKeeper:
     clock: Clock
     _life: float = 0.0  # seconds after the latest renewal; 0 before the first one
     _renewal_error: str = ""
+    _is_final: bool = False  # a renewal that was due has not prolonged the token
+    _token_number: int = 0  # of the token that these facts describe
 
     @property
     def warnings(self) -> tuple[Problem, ...]:
@@ -124,6 +126,11 @@ class TokenKeeper:
             with suppress(InvalidConfig):
                 await self.session.read_token_file()
         await require_accepted(self.session)
+        if self._token_number != self.session.token_number:  # the new token may have a shorter life
+            self._token_number = self.session.token_number
+            self._life = 0.0
+            self._renewal_error = ""
+            self._is_final = False
         lease = self.session.lease
         if lease is None:
             return []
@@ -145,12 +152,13 @@ class TokenKeeper:
 
     async def _renew(self, lease: Lease) -> None:
         """Renew the token, or log in again if that does not prolong its life."""
-        if lease.renewable:
+        if lease.renewable and not (self._is_final and self.session.has_use_limit):
             answer = await self.session.renew_token()
             self._renewal_error = "" if answer.ok else answer.reason
             if not answer.ok:
                 _log.warning("cannot renew the Vault token", error=answer.reason)
-        if self._is_due(lease) and not self._is_prolonged(lease) and self.session.can_log_in:
+        self._is_final = self._is_due(lease) and not self._is_prolonged(lease)
+        if self._is_final and self.session.can_log_in:
             await self.session.log_in()
             await require_accepted(self.session)
         life = 0.0 if self.session.lease is None else float(self.session.lease.ttl)
