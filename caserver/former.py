@@ -50,6 +50,9 @@ MODULES = {
     **_moved("server.state.views.", "server.holders.", _HOLDER_VIEWS),
     **_moved("node.", "server.holders.", _HOLDER_TABLES),
     **_moved("server.node.", "server.holders.", _HOLDER_TABLES),
+    "client.algorithm_health": "health.algorithms",
+    "client.ca_health": "health.cluster",
+    "client.holder_health": "health.holders",
     "state.holders": "server.holders.census",
     "server.state.views.holders": "server.holders.census",
 }

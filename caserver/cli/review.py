@@ -155,7 +155,7 @@ def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[
 
 def _health(api: API) -> list[Any]:
     """Return the failures and warnings of ``doctor``."""
-    return [each for each in with_short_remedies(as_documents(Checkup(api).check_all())) if each["Remedy"]]
+    return [each for each in with_short_remedies(as_documents(Checkup(api).judge(tries=True).checks)) if each["Remedy"]]
 
 
 def _objects(rows: list[Row], unread: list[str], record: _Record | None) -> list[dict[str, Any]]:

@@ -1,6 +1,6 @@
 """Client of the public HTTP API, and identities of services; loads neither the Raft engine nor an HTTP server.
 
-This wing may import ``pki``, ``common`` and ``errors``. It never imports ``server``, ``host`` or ``cli``.
+This wing may import ``health``, ``pki``, ``common`` and ``errors``. It never imports ``server``, ``host`` or ``cli``.
 """
 
 from typing import TYPE_CHECKING

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta
+from enum import StrEnum
 from typing import Any, NamedTuple
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
@@ -12,6 +13,15 @@ SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much betwe
 PORTABLE_NAME = re.compile(r"[A-Za-z0-9._-]+")  # SPIFFE-ID 2.2; Consul allows more
 
 _NAMES_SHOWN = 5
+
+
+class Severity(StrEnum):
+    """How bad the result of a check is."""
+
+    OK = "ok"
+    WARNING = "warning"
+    PENDING = "pending"  # a fault that routine work also causes; it becomes a failure unless it ends within seconds
+    FAILURE = "failure"
 
 
 class Check(NamedTuple):
@@ -22,6 +32,17 @@ class Check(NamedTuple):
     remedy: str = ""  # what to do; empty if nothing is wrong
     fails_at: datetime | None = None  # when the problem makes something fail; it may be past
     is_warning: bool = False  # the problem concerns only some programs, and fails no check
+    code: str = ""  # of a finding of the servers
+    is_pending: bool = False
+
+    @property
+    def severity(self) -> Severity:
+        """How bad the result is."""
+        if self.is_warning:
+            return Severity.WARNING
+        if self.is_pending:
+            return Severity.PENDING
+        return Severity.FAILURE if self.remedy else Severity.OK
 
 
 def as_documents(checks: Iterable[Check]) -> Any:
@@ -33,6 +54,8 @@ def as_documents(checks: Iterable[Check]) -> Any:
             "Remedy": each.remedy,
             "FailsAt": each.fails_at and each.fails_at.isoformat().replace("+00:00", "Z"),
             "IsWarning": each.is_warning,
+            "Code": each.code,
+            "Severity": str(each.severity),
         }
         for each in checks
     ]

@@ -13,11 +13,11 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from caserver.client.health_codes import CODES
 from caserver.commands import with_short_names
 from caserver.common.telemetry.metrics import METRICS, Metric
 from caserver.common.text.fields import format_go_duration
 from caserver.common.text.setting import Setting
+from caserver.health.codes import CODES, Code
 from caserver.host.signer import settings as signer
 from caserver.host.workload import known_keys as workload
 from caserver.server.api.routes.table import ROUTES
@@ -120,8 +120,12 @@ def _metrics(metrics: Iterable[Metric]) -> str:
 
 
 def _codes() -> str:
-    rows = ((f"`{code}`", meaning, with_short_names(remedy)) for code, (meaning, remedy) in CODES.items())
-    return _table(("Code", "Problem", "Advice of `doctor`"), rows)
+    rows = ((f"`{name}`", _severity(code), code.meaning, with_short_names(code.remedy)) for name, code in CODES.items())
+    return _table(("Code", "Severity", "Problem", "Advice of `doctor`"), rows)
+
+
+def _severity(code: Code) -> str:
+    return f"{code.severity} after {code.grace:g} s" if code.grace else code.severity
 
 
 def main() -> None:

@@ -165,10 +165,10 @@ def _settings():
 def offered():
     """Return the lines of the present code."""
     from caserver.cli import VERBS
-    from caserver.client.health_codes import CODES
     from caserver.common.settings.sources import CLIENT_VARIABLES
     from caserver.common.telemetry.metrics import METRICS, Reading, former
     from caserver.common.text.setting import keys_of
+    from caserver.health.codes import CODES
     from caserver.host.signer import settings as signer
     from caserver.host.workload.known_keys import AGENT_SETTINGS, SERVICE_SETTINGS
     from caserver.server.api.routes import openapi

@@ -27,10 +27,11 @@ BANNED_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "base
 # Each wing, with the wings that it may import. ``commands``, ``former`` and ``errors`` are files that all may import.
 WINGS = {
     "__main__": {"cli"},
-    "cli": {"server", "host", "client", "pki", "common"},
-    "server": {"pki", "common"},
+    "cli": {"server", "host", "client", "health", "pki", "common"},
+    "server": {"health", "pki", "common"},
     "host": {"client", "pki", "common"},
-    "client": {"pki", "common"},
+    "client": {"health", "pki", "common"},
+    "health": {"pki", "common"},
     "pki": {"common"},
     "common": set(),
     "commands": set(),

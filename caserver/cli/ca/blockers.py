@@ -9,8 +9,8 @@ from caserver.cli.api import API_FLAGS
 from caserver.cli.ca.holders import Report, listed, named
 from caserver.cli.flags import DRY_RUN, Parsed
 from caserver.cli.output import counted
-from caserver.client.holder_health import unserved
 from caserver.common.text.quoting import printable, without_password
+from caserver.health.holders import unserved
 
 BLOCKS = "Holder that blocks"
 _FORCE_COST = "A program that is cut off still accepts the stolen leaves, and may refuse honest peers"

@@ -9,16 +9,22 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from caserver.cli.api import API, api_flags
-from caserver.cli.ca.checkup import ALGORITHMS, Checkup, label
+from caserver.cli.ca.checkup import Checkup, label
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.ca.notices import health_document
+from caserver.cli.ca.older_facts import ALGORITHMS
+from caserver.cli.ca.outcome import WAIT_FLAG, await_outcome, longest_wait
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.folder_check import FOLDER, check_folder
 from caserver.cli.output import counted, format_flag, left, show, with_short_remedies
 from caserver.cli.style import is_released
 from caserver.common.net.host_port import PORT_MAX
 from caserver.common.text.fields import Secret
+from caserver.health.algorithms import KEY_EXCHANGE
+from caserver.health.judgement import Judgement
+from caserver.health.trials import SIGNING
 from caserver.pki.checks import Check, as_documents
 from caserver.pki.post_quantum.parameters import CLASSICAL, LEAF_KEY_CHOICES, LEAF_KEY_TYPES, NEWER_LIBRARY, SETS
 
@@ -27,19 +33,25 @@ if TYPE_CHECKING:
     from caserver.pki.diagnosis import TrustBundle
 
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
+_INFORMING = (KEY_EXCHANGE, SIGNING, FOLDER)
 _ASKING = 5  # seconds by which a later answer of the server is ahead of the first one
 
 
 def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     _check_flags(parsed)
+    wait = longest_wait(parsed)
     api = API(parsed, environ)
     if not (is_released() or any(map(parsed.text, _SUBJECTS))):
         wait_for_first_election(api)
     checkup = Checkup(api)
     key = Secret(_read(parsed, "key")) if parsed.text("key") else None
     if checkup.roots.json()["Roots"] and any(map(parsed.text, _SUBJECTS)):
-        return _report(parsed, [checkup.clock, *_check_subject(parsed, key, api, checkup)], checkup.now)
-    return _report(parsed, checkup.check_all(with_key_exchange=not is_released()), checkup.now)
+        return _report(parsed, [checkup.clock, *_check_subject(parsed, key, api, checkup)], checkup.now, {})
+    checkup, judgement = await_outcome(api, checkup, wait)
+    checks = [*judgement.checks, *check_folder(api, environ)]
+    if is_released():  # scripts rely on its lines, so it leaves out the later ones that only inform
+        checks = [check for check in checks if check.remedy or check.name not in _INFORMING]
+    return _report(parsed, checks, checkup.now, judgement.unread)
 
 
 def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checkup) -> list[Check]:
@@ -216,17 +228,30 @@ def _shake(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> Handsh
         raise UsageError(f'cannot connect to "{parsed.text("tls")}": use -tls=host:port{name}') from exc
 
 
-def _report(parsed: Parsed, checks: list[Check], now: datetime) -> int:
+def _report(parsed: Parsed, checks: list[Check], now: datetime, unread: Mapping[str, str]) -> int:
     """Print the checks and return the exit code."""
     healthy = not any(each.remedy and not each.is_warning for each in checks)
-    document = {"Healthy": healthy, "Checks": with_short_remedies(as_documents(checks))}
-    show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks) + _verdict(checks))
+    document = {
+        "Healthy": healthy,
+        "Checks": with_short_remedies(as_documents(checks)),
+        "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in unread.items()],
+    }
+    show(parsed, document, lambda _: "".join(_lines(each, now) for each in checks) + _ending(checks, unread))
     return 0 if healthy else 1
 
 
-def _verdict(checks: list[Check]) -> str:
+def _ending(checks: list[Check], unread: Mapping[str, str]) -> str:
     if is_released():
         return ""
+    mark = padded(paint("?", Colour.WARNING), 6)
+    lines = (f"{mark}{'not checked':13}{_one_line(f'{subject}: {reason}')}\n" for subject, reason in unread.items())
+    return "".join(lines) + _verdict(checks, unread)
+
+
+def _verdict(checks: list[Check], unread: Mapping[str, str]) -> str:
+    judgement = Judgement(checks, unread)
+    if judgement.word == "unknown":
+        return f"\n{paint(judgement.headline, Colour.WARNING)}\n"
     warnings = sum(each.is_warning for each in checks)
     if failures := sum(bool(each.remedy) for each in checks if not each.is_warning):
         text = counted(failures, "problem") + (f" and {counted(warnings, 'warning')}" if warnings else "")
@@ -254,9 +279,11 @@ COMMANDS = (
     Command(
         words="doctor",
         description="Find out what is wrong, when it breaks and what to do. Without -tls, -cert or -csr, the command checks "
-        "the whole CA: servers, provider, chains, clocks, expiry, and the reports of the workload agents. It also says whether "
+        "the whole CA: servers, provider, chains, clocks, expiry, and the reports of the workload agents. The servers "
+        "make a trial signature, and fetch the keys of each auth method. The command also says whether "
         "a revocation would finish now, and how long it would take. In a new cluster, `caserver doctor` waits up to 30 s for the first election.\n\n"
-        "The exit code is 1 if a check fails. Missing ACLs, HTTPS, backups or servers are only warnings, and a warning does "
+        "The exit code is 1 if a check fails, or if a new fault has not ended within -wait. "
+        "Missing ACLs, HTTPS, backups or servers are only warnings, and a warning does "
         "not change the exit code.",
         example="caserver doctor -tls=payments.internal:8443",
         flags=api_flags(
@@ -284,6 +311,7 @@ COMMANDS = (
             Flag(
                 "trial-leaf", "Key type of the leaves in -trial. The default is ec.", placeholder="type", kind=Kind.WORD
             ),
+            WAIT_FLAG,
             format_flag("table", "json"),
         ),
         run=_doctor,

@@ -29,7 +29,7 @@ from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.output import complain, escaped, say_now, warning
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
-from caserver.client.holder_health import check_unattended, unserved
+from caserver.health.holders import check_unattended, unserved
 
 SKIP_AWAY = Flag(
     "skip-away",

@@ -12,8 +12,8 @@ from caserver.cli.ca.holders import Report, cluster_level, counts, listed, named
 from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Subject, Takes, UsageError
 from caserver.cli.output import counted, format_flag, show, with_short_remedies
 from caserver.cli.results import conclude, show_data
-from caserver.client.holder_health import vanished_text
 from caserver.common.text.values import Kind
+from caserver.health.holders import vanished_text
 
 _FAILURE = "Error dismissing the holder"
 _FORMAT = format_flag("text", "json")

@@ -16,13 +16,12 @@ from caserver.cli.flags import CommandFailed
 from caserver.cli.output import complain, counted, escaped, table
 from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
-from caserver.client.holder_health import FINISHING_LEVEL, after_failure, level_of, partners_among_unable, vanished_text
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
+from caserver.health.holders import FINISHING_LEVEL, after_failure, level_of, partners_among_unable, vanished_text
 
 NEW_LEAVES = "new leaves"  # what holders wait for after a rotation
 BEHIND = "Holder that is behind"
-SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
 OUTAGE_MAX = 90  # attempts, a second apart
 _SHOWN_EVERY = 5  # seconds between two lines of progress

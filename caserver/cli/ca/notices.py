@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from caserver.cli.flags import CommandFailed
 from caserver.client import UnexpectedResponse
-from caserver.common.text.quoting import first_few
-from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
     from caserver.cli.api import API
@@ -58,23 +56,3 @@ def problems_of_leader(api: API) -> list[str]:
     with suppress(CommandFailed):
         health = health_document(api, "/v1/operator/autopilot/health")
     return [f"{each['Code']}: {each['Reason']}" for each in health.get("Degraded", ())]
-
-
-def check_inherited_tokens(api: API) -> list[Check]:
-    """Warn if a new cluster has a management token of its own, and still accepts those of its backup."""
-    with suppress(CommandFailed):
-        roots = api.call("", "GET", "/v1/connect/ca/roots", query={"stale": ""})
-        restored = int(roots.headers.get("X-Caserver-Restored", 0))
-        if not restored:
-            return []
-        from caserver.cli.management import BUILTIN_POLICY  # noqa: PLC0415 - only a restored cluster needs these
-        from caserver.server.state.stored.acl import INITIAL_DESCRIPTION  # noqa: PLC0415
-
-        tokens = api.get("", "/v1/acl/tokens", policy=BUILTIN_POLICY, stale="")
-        old = [each["AccessorID"] for each in tokens if each["CreateIndex"] <= restored]
-        if old and any(
-            each["CreateIndex"] > restored and each["Description"] == INITIAL_DESCRIPTION for each in tokens
-        ):
-            problem = f"management tokens from before the restore still work: {first_few(old)}"
-            return [Check("tokens", problem, "run caserver acl token replace -delete-others", is_warning=True)]
-    return []

@@ -13,7 +13,7 @@ from math import inf
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.blockers import Retry, next_line, same_line
-from caserver.cli.ca.holders import SETTLE, Report, cluster_level, persistently, require_level
+from caserver.cli.ca.holders import Report, cluster_level, persistently, require_level
 from caserver.cli.ca.notices import unreachable_partners
 from caserver.cli.ca.revoke_narrator import UNFINISHED
 from caserver.cli.ca.revoke_steps import Run
@@ -25,9 +25,9 @@ from caserver.cli.output import complain, escaped, format_flag, say_now, show, w
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client.client import new_idempotency_key
-from caserver.client.holder_health import FINISHING_LEVEL
 from caserver.common.text.fields import go_duration
 from caserver.former import keep_names
+from caserver.health.holders import FINISHING_LEVEL, SETTLE
 
 _SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")

@@ -7,8 +7,9 @@ from functools import partial
 from math import ceil
 
 from caserver.cli.ca.blockers import Retry
-from caserver.cli.ca.holders import SETTLE, Report, Send, Wait, persistently
+from caserver.cli.ca.holders import Report, Send, Wait, persistently
 from caserver.cli.ca.revoke_narrator import GOALS, UNFINISHED, Narrator, is_withdrawn
+from caserver.health.holders import SETTLE
 
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 

@@ -34,9 +34,9 @@ from caserver.cli.streams import flush, write
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, UnexpectedResponse
-from caserver.client.holder_health import revocation_facts
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.times import format_time
+from caserver.health.holders import revocation_facts
 
 _STATUS = "/v1/connect/ca/status"
 _FAILURE = "Error querying the status of the CA"
@@ -351,7 +351,8 @@ COMMANDS = (
         "services, hosts, partners, backups and a running rotation follow. The checks are those of `caserver doctor`, which "
         "lists every problem with its remedy.\n\n"
         "The exit code is 0 if the CA is healthy or has only warnings. It is 1 if there is a problem or no server answers. "
-        "It is 2 if a part could not be checked, for example because the token lacks operator:read or acl:read. With "
+        "It is 2 if a part could not be checked, for example because the token lacks operator:read or acl:read. It is also 2 "
+        "in the first 30 seconds of a fault that a restart can cause. With "
         "-format=json, Verdict is healthy, warning, problem or unknown, and Checks has the problems and warnings.",
         example="caserver status -watch",
         flags=api_flags(

@@ -1,6 +1,6 @@
 """The screen of ``caserver status``: whether anything is wrong, and what is next.
 
-The verdict comes from the checks of ``doctor``, and has no rules of its own. Anything that could not be read is unknown.
+The verdict comes from the servers. Anything that could not be read is unknown.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from http import HTTPStatus
 from typing import Any
 
 from caserver.cli.api import API
-from caserver.cli.ca.checkup import NO_ACL_READ, TOO_OLD, Checkup, label
+from caserver.cli.ca.checkup import Checkup, label
 from caserver.cli.ca.holders import awaited, status_of
 from caserver.cli.colour import Colour, padded, paint
 from caserver.cli.flags import CommandFailed
@@ -21,10 +21,11 @@ from caserver.cli.lists import relative
 from caserver.cli.output import counted, left, with_short_remedies
 from caserver.cli.progress import size_of
 from caserver.cli.style import respelled
-from caserver.client.holder_health import revocation_facts
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
-from caserver.pki.checks import Check, as_documents
+from caserver.health.facts import HOSTS, NO_ACL_READ, TOO_OLD
+from caserver.health.holders import revocation_facts
+from caserver.pki.checks import Check, Severity, as_documents
 
 EXIT_CODES = {"healthy": 0, "warning": 0, "problem": 1, "unknown": 2}
 _COLOURS = {"healthy": Colour.GOOD, "warning": Colour.WARNING, "problem": Colour.BAD, "unknown": Colour.WARNING}
@@ -45,16 +46,22 @@ class Verdict:
 
     def __init__(self, api: API, status: Any = None) -> None:
         """Ask the servers; CommandFailed if none answers. ``status`` is the answer of ``/v1/connect/ca/status``, if known."""
-        self._seen = seen = Checkup(api)
-        checks = seen.check_all()
+        checkup = Checkup(api)
+        judgement = checkup.judge()
+        self._seen = checkup.facts
+        self._refusal = checkup.refusal
+        self._unread = dict(judgement.unread)
         self._status = status or self._read(api, "the roots and services", "/v1/connect/ca/status")
-        self._partners = self._read(api, "the partners", "/v1/connect/ca/partners")
-        self._is_dev = bool(seen.settings.get("DevMode"))
-        expected = "production" if self._is_dev else ""  # the row of the server says that instead
-        found = (each for each in checks if each.remedy and each is not seen.refusal and each.name != expected)
-        self._findings = sorted(found, key=_order)
-        self._failures = sum(not each.is_warning for each in self._findings)
-        self._unread = {"the CA": seen.refusal.result} if seen.refusal else seen.unread
+        self._partners = self._read_partners(api) if checkup.partners is None else checkup.partners
+        if self._refusal:
+            self._unread = {"the CA": self._refusal.result}
+        checks = [check for check in judgement.checks if check is not self._refusal]
+        judgement = judgement._replace(checks=checks, unread=self._unread)
+        self._is_dev = judgement.is_dev
+        self._findings = judgement.findings
+        self._faults = sum(not check.is_warning for check in self._findings)
+        self.word = judgement.word  # one of ``EXIT_CODES``
+        self.headline = judgement.headline
 
     def _read(self, api: API, subject: str, path: str) -> Any:
         try:
@@ -62,27 +69,12 @@ class Verdict:
         except CommandFailed as exc:
             if status_of(exc) == HTTPStatus.NOT_FOUND and path.endswith("partners"):  # an older release has none
                 return {"Partners": []}
-            self._seen.unread[subject] = str(exc)
+            self._unread[subject] = str(exc)
             return {}
 
-    @property
-    def word(self) -> str:
-        """One of ``EXIT_CODES``."""
-        if self._failures:
-            return "problem"
-        return "unknown" if self._unread else "warning" if self._findings else "healthy"
-
-    @property
-    def headline(self) -> str:
-        """The verdict in one sentence."""
-        count = len(self._findings) - self._failures
-        warnings = counted(count, "warning")
-        return {
-            "problem": f"Not healthy: {counted(self._failures, 'problem')}{f' and {warnings}' if count else ''}.",
-            "unknown": f"Unknown: could not check {' and '.join(self._unread)}.",
-            "warning": f"Working, with {warnings}.",
-            "healthy": "Healthy: no problem found.",
-        }[self.word]
+    def _read_partners(self, api: API) -> list[str] | None:
+        answer = self._read(api, "the partners", "/v1/connect/ca/partners")
+        return [partner["TrustDomain"] for partner in answer["Partners"]] if answer else None
 
     def document(self) -> Any:
         """Return the verdict as JSON, followed by the members of ``/v1/connect/ca/status``."""
@@ -108,7 +100,7 @@ class Verdict:
     def _problems(self, width: int, room: int) -> list[str]:
         items = [(label(each), f"{each.name}: {each.result}") for each in self._findings]
         unknown = [(paint("?", Colour.WARNING), f"{subject}: {why}") for subject, why in self._unread.items()]
-        items[self._failures : self._failures] = unknown
+        items[self._faults : self._faults] = unknown
         lines: list[str] = []
         for number, (mark, text) in enumerate(items):
             new = _item(mark, text, _LABEL, width, 2 if number else _LONG)
@@ -123,14 +115,13 @@ class Verdict:
         if hint := seen.upgrade.get("Hint"):
             yield "Upgrade", hint
         if not status:
-            yield "Root CA", seen.roots.json()["ActiveRootID"][:ROOT_ID_SHOWN] or "none yet"
+            yield "Root CA", seen.bundle["ActiveRootID"][:ROOT_ID_SHOWN] or "none yet"
             return
         yield from self._roots()
         yield "Services", self._services()
-        if seen.hosts or "the hosts" in seen.unread:
+        if seen.hosts or HOSTS in self._unread:
             yield "Hosts", self._hosts()
-        names = [each["TrustDomain"] for each in self._partners.get("Partners", ())]
-        yield "Partners", first_few(names, _NAMED) or ("none" if self._partners else "unknown")
+        yield "Partners", "unknown" if self._partners is None else first_few(self._partners, _NAMED) or "none"
         yield "Backups", self._backups()
         if seen.revocation:
             yield from revocation_facts(seen.revocation)
@@ -198,14 +189,19 @@ class Verdict:
 
     def _next(self) -> str:
         """Return the most useful step, or the next event."""
-        if self._failures:
+        if self._faults and self._findings[0].severity is Severity.PENDING:
+            return "stop no further server; to wait for the outcome, run: caserver doctor"
+        if self._faults:
             return ("solve the first problem: " if len(self._findings) > 1 else "") + _remedy(self._findings[0])
-        if self._seen.refusal:
-            return self._seen.refusal.remedy
+        if self._refusal:
+            return self._refusal.remedy
         if self._unread:
             return _TO_KNOW.get(next(iter(self._unread.values())), "try again; `caserver doctor` may show the cause")
         if self._findings:
             return ("for the first warning, " if len(self._findings) > 1 else "") + _remedy(self._findings[0])
+        return self._next_while_healthy()
+
+    def _next_while_healthy(self) -> str:
         if self._seen.holders.get("HoldersBehind"):
             return "wait until all services have the new root; to follow them, run: caserver status -watch"
         if not (self._status.get("Services") or self._seen.hosts.get("Joined")):
@@ -229,11 +225,6 @@ class Verdict:
 
     def _ends(self, instant: str) -> str:
         return "has expired" if (time := self._left(instant)) == "expired" else f"expires in {time}"
-
-
-def _order(check: Check) -> tuple[bool, ...]:
-    """Put causes first. Chains fail while another problem prevents a root, and a revocation waits for all other problems."""
-    return check.is_warning, check.result.startswith("RevocationUnfinished"), check.name == "chains"
 
 
 def _remedy(check: Check) -> str:

@@ -66,6 +66,14 @@ DEGRADED = _gauge(
     "The value is 1 for each problem that this server reports at /v1/status/ready. The label has the health code.",
     "code",
 )
+FINDINGS = _gauge(
+    "caserver.findings",
+    "The number of findings of the whole cluster, as `status` and `doctor` show them. The severity is warning, pending or "
+    "failure, and the last label names the alert for the code. Below cluster level 5, followers do not report it.",
+    "code",
+    "severity",
+    "alert",
+)
 EXPIRING = _gauge(
     "caserver.expiring_seconds",
     "The number of seconds that an operator has left to replace the certificate or token in the label. It appears 90 "

@@ -32,6 +32,7 @@ from caserver.server.api.signs import Signs
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.holders.identity import holder_of
 from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.node.conditions import Conditions
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -186,6 +187,7 @@ class NodeView(Struct, frozen=True):
     backups: Backups
     telemetry: Telemetry
     libraries: Callable[[], Awaitable[Mapping[str, TLSLibrary | None]]]  # of all servers
+    conditions: Conditions
     key_history: Callable[[], KeyHistory] = KeyHistory
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)

@@ -5,8 +5,9 @@ Counters and samples are totals since the server started.
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from heapq import nsmallest
 
@@ -16,6 +17,7 @@ from caserver.common.environment import Clock
 from caserver.common.telemetry import metrics
 from caserver.common.telemetry.metrics import Kind, Reading, Totals, prometheus, readings_of
 from caserver.errors import Unavailable
+from caserver.health.codes import alert_of
 from caserver.server.api.documents.ca import Count, Document, go_float
 from caserver.server.api.documents.servers import Readiness
 from caserver.server.authority.access.limits import SIZE_MAX
@@ -26,6 +28,7 @@ from caserver.server.holders.reasons import FAILURES
 from caserver.server.node.leaf_cache import LeafCache
 from caserver.server.node.survey import Survey, Surveyor
 from caserver.server.operations.ca import Expiry
+from caserver.server.operations.health import FindingsCounted
 from caserver.server.raft.status import RaftStatus
 from caserver.server.state.log import Log, Raft
 from caserver.server.state.stored.model import CAState
@@ -124,6 +127,7 @@ class Telemetry(Struct, frozen=True):
     audited: Callable[[], int]  # sequence number of the last line in the audit trail
     backup_age: Callable[[], float | None]  # seconds
     surveyor: Surveyor
+    findings: Callable[[], Awaitable[FindingsCounted]]
 
     async def prometheus(self) -> bytes:
         """Return all metrics in Prometheus' text format."""
@@ -142,10 +146,14 @@ class Telemetry(Struct, frozen=True):
             return None
 
     async def _readings(self, status: RaftStatus | None) -> list[Reading]:
-        survey = await self.surveyor.promptly()
+        survey, findings = await asyncio.gather(self.surveyor.promptly(), self.findings())
         now = self.clock.now().timestamp()
         found = _of_state(self.log.state, now) + (_of_raft(status) if status else [])
         found += _of_holders(survey, now) if survey else []
+        found += [
+            Reading(metrics.FINDINGS, count, {"code": code, "severity": severity, "alert": alert_of(code)})
+            for code, severity, count in findings.counts
+        ]
         if status and status.leadership.is_leader:
             cluster = servers(status, now=now)
             found.append(Reading(metrics.AUTOPILOT_HEALTHY, int(are_healthy(cluster))))

@@ -64,6 +64,12 @@ class Dispatcher:
             self._count(answer)
         return answer
 
+    async def read_own(self, request: Request[Any]) -> Any:
+        """Execute a read that this server needs itself, for its metrics. No caller gets the answer."""
+        if not self._log.leadership.is_leader:
+            raise NotLeader("this server is not the leader")
+        return await self._handlers[type(request)](Caller(), request)
+
     def _count(self, answer: LeavesSigned) -> None:
         for each in answer.results:
             if isinstance(each, IssuedLeaf):

@@ -19,6 +19,7 @@ from caserver.server.acl.gate import Gate, TokenHasher
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal, Refusals, log_refusal
 from caserver.server.api.call import BlockedQueries, LocalIndex, NodeView
+from caserver.server.api.checks.tally import Tally
 from caserver.server.api.documents.agent import Reloaded
 from caserver.server.api.freshness import confirm
 from caserver.server.api.metrics import Telemetry
@@ -55,6 +56,7 @@ from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SecretComparer, SnapshotKeys
 from caserver.server.keys.token_key import TokenKey
+from caserver.server.node.conditions import Conditions
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -141,12 +143,7 @@ def assemble(
         )
         return (*trust_problems(log.state), *authority.degraded, *reach.problems, *audit.degraded, *stored, *https)
 
-    def certificates() -> tuple[Expiry, ...]:
-        if (validity := certificate()) is None:
-            return ()
-        begin, end = (int(each.timestamp()) for each in validity)
-        expiry = own_https_certificate if settings().auto_tls else https_certificate
-        return (expiry(config.node_name, begin, end),)
+    certificates = partial(_https_expiries, settings, certificate)
 
     def expiries() -> tuple[Expiry, ...]:
         return (*authority.expiries, *certificates())
@@ -228,14 +225,24 @@ def assemble(
         download=download,
     )
     hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard, jwts=jwt_check)
+    conditions = Conditions(
+        log,
+        authority=authority,
+        key_sets=key_sets,
+        leader=lambda: leader,
+        settings=settings,
+        membership=lambda: health.membership_faults(),  # noqa: PLW0108 - it is built below
+        clock=clock,
+    )
+    tally = Tally(lambda: node)
     cluster_servers = ClusterServers(
         log,
         raft=raft,
         clock=clock,
-        problems=lambda: (*problems(), *authority.problems_of_others(named=True)),
+        problems=lambda: (*problems(), *authority.problems_of_others(named=True), *conditions.failures()),
         certificates=certificates,
         record=audit.changed_by_caller,
-        degraded=lambda: [(each.code, each.reason) for each in health.readiness().degraded],
+        degraded=lambda: [*((each.code, each.reason) for each in health.readiness().degraded), *conditions.failures()],
         seals_secret=lambda: settings().sealing is not None,
     )
     dispatcher = Dispatcher(
@@ -248,6 +255,8 @@ def assemble(
             ReadBackups: partial(_report_backups, schedule, secret_problems),
             **reach.handlers,
             **libraries.handlers,
+            **conditions.handlers,
+            **tally.handlers,
         },
         write_handlers={
             **authority.write_handlers,
@@ -340,6 +349,7 @@ def assemble(
         audited=lambda: audit.seq,
         backup_age=schedule.age,
         surveyor=surveyor,
+        findings=tally.promptly,
         tls_end=lambda: None if (validity := certificate()) is None else validity[1],
     )
     node: NodeView = NodeView(
@@ -367,6 +377,7 @@ def assemble(
         backups=backups,
         telemetry=telemetry,
         libraries=libraries.of_servers,
+        conditions=conditions,
         blocked=blocked,
         requests=requests,
     )
@@ -387,6 +398,16 @@ def assemble(
     }
     for_peer = partial(_for_peer, execute, log, raft)
     return Server(node, gate, tokens, authority, dispatcher, for_peer, background, schedule, guard)
+
+
+def _https_expiries(
+    settings: Callable[[], AgentConfig], certificate: Callable[[], Validity | None]
+) -> tuple[Expiry, ...]:
+    if (validity := certificate()) is None:
+        return ()
+    begin, end = (int(instant.timestamp()) for instant in validity)
+    expiry = own_https_certificate if settings().auto_tls else https_certificate
+    return (expiry(settings().node_name, begin, end),)
 
 
 async def _report_backups(

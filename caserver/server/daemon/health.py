@@ -12,6 +12,8 @@ import structlog
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
+from caserver.health.codes import ELECTION_GRACE
+from caserver.health.facts import Fault
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.servers import Degradation, Readiness
 from caserver.server.authority.upkeep.forecast import in_order, notice
@@ -26,7 +28,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lifecycle import leader_of
 
 EXPIRY_CHECK = 600.0  # seconds between two checks of what expires
-LEADERLESS_MAX = 10.0  # seconds without a leader until this server is not ready
+LEADERLESS_MAX = ELECTION_GRACE  # seconds without a leader until this server is not ready
 UNLISTED_FOR = 2.0  # seconds until the log says so: a server that is removed or catches up is not listed for a moment
 STALLED_AFTER = 5.0  # seconds without a sign of life from the log until this server is not ready
 
@@ -67,6 +69,7 @@ class Health:
         self._expiries = expiries
         self._misunderstanding = misunderstanding
         self._needs_https = needs_https
+        self._started_at = clock.monotonic()
         self._leaderless_since: float | None = float("-inf")  # monotonic; None while a leader is known
 
     async def watch_leader(self) -> None:
@@ -136,6 +139,15 @@ class Health:
         now = epoch_seconds(self._clock)
         expiring = tuple(documents.Expiry.of(each, now) for each in self.expiring())
         return Readiness(ready, tuple(Degradation(code, reason) for code, reason in found), expiring)
+
+    def membership_faults(self) -> list[Fault]:
+        """Return the problems of ``readiness`` that each start or election causes for a moment, with their ages."""
+        since = {"NotAVoter": self._started_at}
+        if self._leaderless_since is not None:
+            since["NoLeader"] = max(self._started_at, self._leaderless_since)
+        now = self._clock.monotonic()
+        problems = (problem for problem in self.readiness().degraded if problem.code in since)
+        return [Fault(problem.code, problem.reason, now - since[problem.code]) for problem in problems]
 
     def _of_membership(self) -> list[Problem]:
         leadership = self._log.leadership

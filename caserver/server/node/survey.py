@@ -123,6 +123,7 @@ class _Kept(Struct):
     earliest: float  # monotonic time before which news cause no further census
     until: float
     edits: object
+    others: set[Holder]  # all holders that are no hosts
 
 
 class Surveyor:
@@ -263,9 +264,10 @@ class Surveyor:
         now, lasts = self._clock.monotonic(), min(_lasts(survey), census.presence_lasts)
         earliest = now + int(pause_after(len(holdings)))
         accounts = {each: _standing(state, each) for each in _accounts(survey, holdings)} if lasts else {}
+        others = {holding.holder for holding in holdings if not holding.host_id}
         until = max(earliest, now + lasts)
         self._kept = _Kept(
-            survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until, state.edits
+            survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until, state.edits, others
         )
         return self._kept
 
@@ -300,11 +302,14 @@ def _lasts(survey: Survey) -> float:
 
 def _is_news(arrived: Receipt | Reported, kept: _Kept, state: CAState) -> bool:
     """Return whether a receipt or report can add a finding, or end one."""
-    if read_holder(arrived.holder).owner in kept.accounts or arrived.service in kept.survey.census.unknown:
+    holder = read_holder(arrived.holder)
+    if holder.owner in kept.accounts or arrived.service in kept.survey.census.unknown:
         return True
     if isinstance(arrived, Reported):
-        is_refused = lacks_service(state, arrived.service, read_holder(arrived.holder))
+        is_refused = lacks_service(state, arrived.service, holder)
         return is_refused or arrived.is_last or arrived.obstacle in FAILURES or kept.goal.lacking(arrived) is not None
+    if not (holder.host_id or holder in kept.others):  # it may never report, like `caserver cert`
+        return True
     return state.active_root is None or arrived.root_id != state.active_root.id
 
 

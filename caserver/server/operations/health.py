@@ -1,8 +1,17 @@
-"""The request for the problems of one server."""
+"""Requests for the health of one server, and for the findings of the leader."""
 
 from __future__ import annotations
 
-from caserver.server.operations.request import PEER_TIMEOUT, Answer, Request, Writes, operation
+from caserver.health.facts import Condition
+from caserver.server.operations.request import (
+    PEER_TIMEOUT,
+    READ_TIMEOUT,
+    STEP_TIMEOUT,
+    Answer,
+    Request,
+    Writes,
+    operation,
+)
 
 
 class ProblemsRead(Answer, frozen=True):
@@ -15,3 +24,28 @@ class ProblemsRead(Answer, frozen=True):
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=4)
 class ReadProblems(Request[ProblemsRead], frozen=True):
     """Read the problems of a server."""
+
+
+class ConditionRead(Answer, frozen=True):
+    """One server by its own account."""
+
+    condition: Condition
+
+
+@operation(None, STEP_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=5)
+class ReadCondition(Request[ConditionRead], frozen=True):
+    """Read the results of a server's trials."""
+
+    tries: bool  # it first makes them anew
+    names_methods: bool  # the caller may read the auth methods
+
+
+class FindingsCounted(Answer, frozen=True):
+    """Code, severity and number of the present findings."""
+
+    counts: tuple[tuple[str, str, int], ...]
+
+
+@operation(None, READ_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=5)
+class CountFindings(Request[FindingsCounted], frozen=True):
+    """Count the findings for the metric."""

@@ -11,8 +11,8 @@ import pytest
 from caserver.cli import main
 from caserver.cli.help import FORMER
 from caserver.client import ClientSettings
-from caserver.client.health_codes import CODES
 from caserver.commands import with_short_names
+from caserver.health.codes import CODES, READY_CODES
 from caserver.host.signer import settings as signer_settings
 from caserver.host.workload.settings import read_settings
 from caserver.server.acl.policy_text import parse_rules
@@ -85,7 +85,15 @@ def test_every_code_that_a_server_reports_is_declared() -> None:
 
     written -= set(FORMATS["vault"].keys)  # settings look like codes
 
-    assert sorted(written) == sorted(CODES)
+    assert sorted(written) == sorted(READY_CODES)
+
+
+def test_every_further_code_has_a_rule_and_every_rule_a_code() -> None:
+    paths = [path for wing in ("health", "server") for path in (PACKAGE / wing).rglob("*.py")]
+    source = "".join(path.read_text() for path in paths if path.name != "codes.py")
+
+    assert [code for code in CODES if f'"{code}"' not in source] == []
+    assert set(re.findall(r'\b(?:finding|Symptom)\(\s*"(\w+)"', source)) <= CODES.keys()
 
 
 def test_every_room_of_the_code_is_described() -> None:

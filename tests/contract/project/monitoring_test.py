@@ -8,8 +8,8 @@ import subprocess
 import pytest
 import yaml
 
-from caserver.client.ca_health import REMEDIES
 from caserver.common.telemetry.metrics import METRICS
+from caserver.health.cluster import REMEDIES
 from tests.testkit.manual import section
 from tests.testkit.programs.prometheus import ALERTS, MONITORING, PANELS, RULES
 

@@ -5,7 +5,7 @@ import pytest_asyncio
 
 from caserver.cli.ca.blockers import Retry
 from caserver.cli.ca.revoke_texts import plan_text
-from caserver.client.holder_health import names_of
+from caserver.health.holders import names_of
 from tests.contract.acl_world import put
 from tests.contract.revoking import REPORT, Agent, Holder, read
 from tests.features.holders import presence_test

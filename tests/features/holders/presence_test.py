@@ -7,7 +7,7 @@ import pytest_asyncio
 
 from caserver.cli.ca.blockers import Retry
 from caserver.cli.ca.revoke_texts import plan_text
-from caserver.client.holder_health import check_holders
+from caserver.health.holders import check_holders
 from caserver.pki.host_proof import make_proof
 from caserver.server.holders.attendance import LINGER
 from caserver.server.internode.releases import Release

@@ -11,7 +11,7 @@ import pytest_asyncio
 from caserver.cli import main
 from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.ca.status import status_line
-from caserver.client.holder_health import check_holders, check_revocation, revocation_seconds
+from caserver.health.holders import check_holders, check_revocation, revocation_seconds
 from caserver.server.api.metrics import NAMED
 from caserver.server.holders.reasons import WORDS
 from caserver.server.internode.releases import Release

@@ -2,7 +2,7 @@
 
 import pytest
 
-from caserver.client.ca_health import check_hosts
+from caserver.health.cluster import check_hosts
 from tests.contract.cli.short_names_test import EARLIER, LATER, NOW, answered, host
 
 AWAY = {"Presence": "away", "AwaySince": NOW}

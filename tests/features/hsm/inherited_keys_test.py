@@ -9,7 +9,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caserver.client.ca_health import check_cleanups
+from caserver.health.cluster import check_cleanups
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.upkeep.cleanups import Cleanups

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 import pytest_asyncio
 
-from caserver.client.algorithm_health import check_key_exchange, check_signatures
 from caserver.common.key_types import MLDSA_KEYS
 from caserver.common.text.fields import Secret
+from caserver.health.algorithms import check_key_exchange, check_signatures
 from caserver.pki import tls
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import encode_pem

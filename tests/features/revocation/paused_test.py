@@ -3,7 +3,7 @@
 import pytest
 import pytest_asyncio
 
-from caserver.client.holder_health import check_holders
+from caserver.health.holders import check_holders
 from tests.contract.acl_world import MASTER
 from tests.contract.revoking import fleet_of, read
 from tests.features.holders.reports_test import named

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from caserver.client.holder_health import check_holders
+from caserver.health.holders import check_holders
 from tests.features.search.cluster import CA
 
 

@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from caserver.cli.flags import CommandFailed
-from caserver.client import ca_health
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text.fields import Secret
 from caserver.server.state.machine.revocation import is_unfinished
@@ -183,7 +182,7 @@ class Operator:
         found = _COMMAND.search(" ".join(each["Reason"] for each in problems))
         if found is None:
             return False
-        checks = ca_health.check_problems("CA", self._problems("/v1/operator/autopilot/health", ""))
+        checks = self.call("GET", "/v1/operator/checks").json()["Findings"]
         world.check("named", found[0] not in str(checks) and f"doctor does not name {found[0]}: {checks}")
         world.event(f"ready names {found[1]}")
         world.witness.is_abrupt = True

@@ -25,7 +25,7 @@ from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.flags import CommandFailed
 from caserver.client.client import ClientError, new_idempotency_key
-from caserver.client.holder_health import FINISHING_LEVEL
+from caserver.health.holders import FINISHING_LEVEL
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.commands import EndRevocation

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from caserver.client.ca_health import check_expiry, check_problems, check_servers
+from caserver.health.cluster import check_expiry, check_problems, check_servers
 from caserver.server.daemon.health import STALLED_AFTER
 
 OURS = "Set a new Token: caserver connect ca set-config"

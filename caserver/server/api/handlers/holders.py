@@ -40,6 +40,7 @@ from caserver.server.holders.evidence import add_partners, unable_partners
 from caserver.server.holders.findings import NAMED_MAX, Group
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import Goal
+from caserver.server.node.survey import Survey
 from caserver.server.operations.revocation import DismissHolders
 from caserver.server.state.machine.federation_apply import partners_of
 
@@ -116,7 +117,11 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     """
     check_ca(node, call)
     await fresh_state(node, call)
-    found = await node.surveyor.current(exact=True)
+    return json_reply(node, call, holders_of(node, await node.surveyor.current(exact=True)))
+
+
+def holders_of(node: NodeView, found: Survey) -> Holders:
+    """Build the document."""
     state, evidence, timing = node.log.state, found.evidence, found.timing
     waits = revocation_time(state, found.census, evidence, node.receipts.reissued(state), timing.now)
     evidence = replace(evidence)  # the surveyor keeps its own
@@ -125,7 +130,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     awaited = [
         finding for finding in evidence.behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED
     ]
-    document = Holders(
+    return Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,
         unable=evidence.unable,
@@ -149,7 +154,6 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
         awaited=len(awaited),
         awaited_away=sum(finding.is_skippable for finding in awaited),
     )
-    return json_reply(node, call, document)
 
 
 async def dismiss(node: NodeView, call: Call) -> Reply:

@@ -30,7 +30,7 @@ from caserver.server.api.documents.servers import (
 )
 from caserver.server.api.freshness import fresh_state
 from caserver.server.authority import key_reach
-from caserver.server.authority.cluster_servers import TRAILING_MAX, are_healthy, servers
+from caserver.server.authority.cluster_servers import TRAILING_MAX, servers
 from caserver.server.config.addresses import is_host, is_wildcard
 from caserver.server.config.servers import name_fault
 from caserver.server.operations.cluster import (
@@ -183,7 +183,12 @@ async def _change_peers(node: NodeView, call: Call, request: AddPeer | RemovePee
 async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
     """Return the health of the servers as the leader sees it; 429 if one is unhealthy."""
     call.check_datacenter(node)
-    found = await _servers(node, call)
+    document = await health_of(node, await _servers(node, call))
+    return json_reply(node, call, document, status=HTTPStatus.OK if document.healthy else HTTPStatus.TOO_MANY_REQUESTS)
+
+
+async def health_of(node: NodeView, found: ServersRead) -> Health:
+    """Add the problems that the other servers report."""
     followers = [
         each.name for each in found.servers if each.healthy and not each.leader and each.name != node.node_name
     ]
@@ -200,8 +205,7 @@ async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
         _plain_among_sealed(seals | {node.node_name: node.settings().sealing is not None}),
     )
     found = replace(found, problems=tuple(dict.fromkeys(sum(local, found.problems))))
-    code = HTTPStatus.OK if are_healthy(found) else HTTPStatus.TOO_MANY_REQUESTS
-    return json_reply(node, call, Health.of(found, node.cluster), status=code)
+    return Health.of(found, node.cluster)
 
 
 async def _ask_for_problems(node: NodeView, server: str) -> ProblemsRead:

@@ -16,6 +16,7 @@ from caserver.pki.ca_list import CAList
 from caserver.pki.post_quantum import trial
 from caserver.server.acl.permissions import AGENT_READ, AGENT_WRITE, MANAGEMENT, NODE_READ, OPERATOR_READ, SERVICE_WRITE
 from caserver.server.api import consent
+from caserver.server.api.checks.handler import Checks, get_checks
 from caserver.server.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest, Reloaded
 from caserver.server.api.documents.ca import (
     CSR,
@@ -425,6 +426,13 @@ ROUTES: tuple[Route, ...] = (
         answer=CAList,
         parameters=(Parameter("nonce", "Random text that the signatures cover."),),
         protected=True,
+    ),
+    _report(
+        "/v1/operator/checks",
+        get_checks,
+        Checks,
+        Parameter("try", "First makes trial signatures, fetches key sets and counts the holders anew.", _Flag),
+        Parameter("details", "Adds the checks that have passed, and facts about the cluster.", _Flag),
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
     replace(

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from caserver.client.ca_health import check_production
+from caserver.health.cluster import check_production
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.scripted import scripted_server
 

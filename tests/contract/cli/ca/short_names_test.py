@@ -17,7 +17,7 @@ from caserver.cli.api import API
 from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.flags import CommandFailed, Parsed
 from caserver.cli.style import styled
-from caserver.client.holder_health import AGENT_PAUSE
+from caserver.health.holders import AGENT_PAUSE
 from caserver.host.workload.commands import PAUSE
 from caserver.pki.certificates import key_id, load_certificate
 from tests.features.revocation.command_test import DONE

@@ -103,6 +103,7 @@ def view(log: SetLog, *, index: int = 5) -> NodeView:
         raft=None,  # type: ignore[arg-type]
         backups=None,  # type: ignore[arg-type]
         telemetry=None,  # type: ignore[arg-type]
+        conditions=None,
         libraries=None,  # type: ignore[arg-type]
     )
 

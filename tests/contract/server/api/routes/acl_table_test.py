@@ -117,6 +117,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("GET", "/v1/operator/raft/configuration"): Line("operator:read"),
     ("GET", "/v1/operator/upgrade"): Line("operator:read"),
     ("PUT", "/v1/operator/upgrade/finish"): Line("operator:write"),
+    ("GET", "/v1/operator/checks"): Line("operator:read"),
     ("GET", "/v1/operator/keyring"): Line("operator:read"),
     ("PUT", "/v1/operator/raft/peer"): Line("operator:write"),
     ("DELETE", "/v1/operator/raft/peer"): Line("operator:write"),

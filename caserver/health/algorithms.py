@@ -6,11 +6,24 @@ from collections import defaultdict
 from typing import Any
 
 from caserver.common.text.quoting import first_few
+from caserver.health.codes import finding
 from caserver.pki.checks import Check
-from caserver.pki.post_quantum.parameters import HYBRID_GROUP, NEWER_LIBRARY
+from caserver.pki.post_quantum.parameters import HYBRID_GROUP, MLDSA, NEWER_LIBRARY
 
+KEY_EXCHANGE = "key exchange"
 _SIGNATURES = "signatures"
 _NAMED = 3
+_P224 = 224  # as PrivateKeyBits
+
+
+def has_mldsa_root(roots: Any) -> bool:
+    """Return whether one of these roots, active or not, has an ML-DSA key."""
+    return any(root.get("PrivateKeyType") == MLDSA for root in roots)
+
+
+def has_unusual_root(roots: Any) -> bool:
+    """Return whether the key type of a root can cause a finding. Otherwise the algorithms need not be read."""
+    return has_mldsa_root(roots) or any(root.get("PrivateKeyBits") == _P224 for root in roots)
 
 
 def check_key_exchange(found: Any) -> Check:
@@ -20,21 +33,19 @@ def check_key_exchange(found: Any) -> Check:
         lacking = f"not post-quantum with {each['Library']}" if each["Library"] else "unknown"
         names[f"{HYBRID_GROUP} (post-quantum)" if each["MLKEM"] else lacking].append(each["Name"])
     facts = "; ".join(f"{fact} on {', '.join(servers)}" for fact, servers in names.items())
-    return Check("key exchange", facts or "unknown, because this server does not report it")
+    return Check(KEY_EXCHANGE, facts or "unknown, because this server does not report it")
 
 
 def check_signatures(found: Any) -> list[Check]:
     """Say what ML-DSA protects, and warn of each server that lacks it. Call it only while an ML-DSA root is listed."""
     if not found:
-        return [
-            Check(_SIGNATURES, "not checked: the server does not name its algorithms", "try again", is_warning=True)
-        ]
+        return [finding("NotChecked", _SIGNATURES, "not checked: the server does not name its algorithms")]
     lacking = (
-        Check(
+        finding(
+            "MLDSAMissing",
             _SIGNATURES,
             f"{each['Name']} has {each['Library']}, so as the leader it cannot prove ML-DSA chains by TLS handshakes",
             NEWER_LIBRARY,
-            is_warning=True,
         )
         for each in found["Servers"]
         if each["Library"] and not each["MLDSA"]
@@ -45,7 +56,7 @@ def check_signatures(found: Any) -> list[Check]:
 def check_bundle_form(found: Any) -> list[Check]:
     """Warn if the key type of a root keeps it from partners."""
     problem, _, remedy = found.get("BundleProblem", "").partition("; ")
-    return [Check("partners", problem, remedy, is_warning=True)] if problem else []
+    return [finding("BundleIncomplete", "partners", problem, remedy)] if problem else []
 
 
 def _protection(found: Any) -> str:

@@ -8,6 +8,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Any
 
 from caserver.common.text.quoting import first_few
+from caserver.health.codes import finding
 from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 
 FINISHING_LEVEL = 5  # from this cluster level on, the leader finishes a revocation, and stores skips and dismissals
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
+SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 AGENT_PAUSE = 5.0  # seconds that a workload agent waits between two reloads; its own module loads slowly
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
 _PARTNERS_NAMED = 10
@@ -25,7 +27,6 @@ _STEPS = {
     "shorten": "step 2 of 3, holders get shorter chains",
     "withdraw": "step 3 of 3, holders drop the old roots",
 }
-_SEE = "see: caserver connect ca leaves -root=former"
 
 
 def level_of(headers: Message) -> int:
@@ -63,11 +64,10 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     others = [each for each in found["Holders"] if _may_break(each) and each not in reported]
     checks = [_check_holder(each, now) for each in (*reported, *others[:_UNREPORTED_NAMED])]
     if more := found["Failing"] - sum(each["IsFailing"] for each in reported):
-        remedy = "see: caserver acl host list, or caserver connect ca leaves -search=SERVICE"
-        checks.append(Check("holders", f"{more} more report a failure", remedy))
+        checks.append(finding("HolderFails", "holders", f"{more} more report a failure"))
     if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
         is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
-        checks += [Check("holders", f"{more} more are behind", _SEE, is_warning=True)] if is_stuck else []
+        checks += [finding("HolderBehind", "holders", f"{more} more are behind")] if is_stuck else []
     checks += [
         *check_unattended(found),
         *_check_vanished(found),
@@ -76,10 +76,7 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
         *_check_unsure(found),
     ]
     if found["Unknown"]:
-        remedy = f"check those services with doctor -tls; {_SEE}"
-        checks.append(
-            Check("holders", f"it is unknown who needs an old root: {found['Unknown']}", remedy, is_warning=True)
-        )
+        checks.append(finding("HoldersUnknown", "holders", f"it is unknown who needs an old root: {found['Unknown']}"))
     if not checks:
         checks = [Check("holders", holder_counts(found) + (f", {more} still moving" if more else ""))]
     return checks + _check_unverified(found)
@@ -95,7 +92,7 @@ def _check_unserved(found: Any) -> list[Check]:
         return []
     text = f"no agent has given the present roots to {_names(behind)}"
     remedy = "if such a program still runs, stop it; this warning ends when its leaf expires"
-    return [Check("holders", text, remedy, is_warning=True)]
+    return [finding("HolderBehind", "holders", text, remedy)]
 
 
 def _names(holders: list[Any]) -> str:
@@ -110,7 +107,7 @@ def _check_unsure(found: Any) -> list[Check]:
     if not unsure:
         return []
     text = f"it is not known yet whether these holders run: {_names(unsure)}"
-    return [Check("holders", text, "look again in a minute", is_warning=True)]
+    return [finding("HoldersUnknown", "holders", text, "look again in a minute")]
 
 
 def _may_break(holder: Any) -> bool:
@@ -123,8 +120,7 @@ def _check_vanished(found: Any) -> list[Check]:
     text = (
         f"{vanished_text(count)}: such a machine is ephemeral and out of contact, but has not said that it shuts down"
     )
-    remedy = "this ends when the leaves expire; if the machines no longer run: caserver holders dismiss -vanished"
-    return [Check("holders", text, remedy, is_warning=True)]
+    return [finding("HoldersVanished", "holders", text)]
 
 
 def _check_closed_ports(found: Any) -> list[Check]:
@@ -133,7 +129,7 @@ def _check_closed_ports(found: Any) -> list[Check]:
     if not closed:
         return []
     names = first_few([f"{holder['Service']} on {holder['Holder']}" for holder in closed])
-    return [Check("holders", f"{names}: {closed[0]['Problem']}", closed[0]["Remedy"], is_warning=True)]
+    return [finding("PortClosed", "holders", f"{names}: {closed[0]['Problem']}", closed[0]["Remedy"])]
 
 
 def _check_unverified(found: Any) -> list[Check]:
@@ -171,7 +167,7 @@ def check_unattended(found: Any) -> list[Check]:
         "one that has another machine or state path"
     )
     remedy = "if its program still runs, start that agent again; otherwise this warning ends when its leaf expires"
-    return [Check("holders", text, remedy, is_warning=True)]
+    return [finding("HolderBehind", "holders", text, remedy)]
 
 
 def _check_holder(holder: Any, now: datetime) -> Check:
@@ -179,8 +175,12 @@ def _check_holder(holder: Any, now: datetime) -> Check:
     text += f" (last contact: {holder['LastContact']})" if holder["LastContact"] and not holder["IsFailing"] else ""
     text += f"; {holder['Risk']}" if holder["Risk"] else ""
     breaks_at = datetime.fromisoformat(holder["BreaksAt"]) if holder["BreaksAt"] else None
-    is_urgent = holder["IsAtRisk"] and breaks_at is not None and breaks_at - now < URGENT
-    return Check("holders", text, holder["Remedy"], breaks_at, is_warning=not (holder["IsFailing"] or is_urgent))
+    code = "HolderBehind"
+    if holder["IsFailing"]:
+        code = "HolderFails"
+    elif holder["IsAtRisk"]:
+        code = "HolderBreaks" if breaks_at is not None and breaks_at - now < URGENT else "HolderAtRisk"
+    return finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at)
 
 
 def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:
@@ -212,7 +212,7 @@ def check_revocation(found: Any, *, settle: float, pause: float) -> Check:
     if not waits["BetterLimit"]:
         return Check("revocation", text)
     remedy = f"raise the signing limit: caserver connect ca update CSRMaxPerSecond={waits['BetterLimit']}"
-    return Check("revocation", text, remedy, is_warning=True)
+    return finding("RevocationSlow", "revocation", text, remedy)
 
 
 def _further_waits(found: Any) -> Iterator[str]:
@@ -237,13 +237,13 @@ def check_blockers(found: Any, level: int) -> list[Check]:
         blockers["Total"] == blockers["Vanished"] and not blockers["Unknown"]
     ):
         return []
-    remedy = "repair or start these holders; for the remedies, run: caserver holders"
+    remedy = ""
     if not blockers["Total"]:
         remedy = f"{blockers['Unknown']}; otherwise only revoke -force gets past them"
     elif level >= FINISHING_LEVEL and _are_all_skippable(blockers):
         remedy = "start these holders, or dismiss those that no longer run; revoke -skip-away gets past them. See: caserver holders"
     text = f"revoke would not finish now, because it would wait for {names_of(blockers)}"
-    return [Check("revocation", text, remedy, is_warning=True)]
+    return [finding("RevocationBlocked", "revocation", text, remedy)]
 
 
 def _are_all_skippable(blockers: Any) -> bool:

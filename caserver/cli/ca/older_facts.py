@@ -1,0 +1,98 @@
+"""Collects the facts about health from a server of release 0.4.0 or older, which does not judge them itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from http import HTTPStatus
+from typing import Any
+
+from caserver.cli.api import API
+from caserver.cli.ca.holders import status_of
+from caserver.cli.ca.notices import health_document
+from caserver.cli.flags import CommandFailed
+from caserver.cli.upgrade import NoLevels, read_upgrade
+from caserver.health.algorithms import has_unusual_root
+from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, TOO_OLD, Facts, ManagementToken
+from caserver.pki.checks import Check
+
+ALGORITHMS = "/v1/connect/ca/algorithms"
+_PAGE = 1000
+_SERVICES_MAX = 10_000  # names that are checked; the server sorts all services for each page
+
+
+def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: bool) -> None:
+    """Add all further facts to the roots and the problems; CommandFailed if the health of the servers cannot be read."""
+    facts.is_led = all(problem["Code"] != "NoLeader" for problem in facts.problems)
+    query = {} if facts.is_led else {"stale": ""}  # a server without a leader would wait for an election
+    facts.health = health_document(api, "/v1/operator/autopilot/health", **query)
+    facts.forecast = health_document(api, "/v1/connect/ca/forecast", **query)
+    with suppress(NoLevels):
+        facts.upgrade = read_upgrade(api, **query)
+    facts.keyring = _optional(api, "/v1/operator/keyring", stale="")
+    facts.services = list(_services(api))
+    with suppress(CommandFailed):  # the check names the missing permission
+        answer = api.call("", "GET", "/v1/agent/self")
+        facts.settings = answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
+    _add_hosts(api, facts)
+    if restored_index:
+        facts.tokens = _management_tokens(api, restored_index)
+    facts.issuer_warnings = issuer_warnings(api)
+    if facts.is_led:
+        facts.cleanups = _optional(api, "/v1/connect/ca/cleanup").get("Cleanups") or ()
+    if facts.bundle["Roots"]:
+        _add_holders(api, facts, query)
+    if found := _optional(api, "/v1/connect/ca/chains", stale=""):
+        fails_at = found["FailsAt"] and datetime.fromisoformat(found["FailsAt"])
+        facts.chains = Check("chains", found["Result"], found["Remedy"], fails_at, found["IsWarning"])
+    if with_key_exchange or has_unusual_root(facts.bundle["Roots"]):
+        facts.algorithms = _optional(api, ALGORITHMS, stale="")
+
+
+def issuer_warnings(api: API) -> list[str]:
+    """Return the warnings about the issuer of JWT-SVIDs; none if the server cannot show it."""
+    return list(_optional(api, "/v1/connect/ca/jwt-issuer", stale="").get("Warnings", ()))
+
+
+def _add_hosts(api: API, facts: Facts) -> None:
+    try:
+        facts.hosts = api.get("", "/v1/acl/hosts/status", stale="")
+    except CommandFailed as exc:
+        reasons = {HTTPStatus.NOT_FOUND.value: TOO_OLD, HTTPStatus.FORBIDDEN.value: NO_ACL_READ}
+        if status_of(exc) != HTTPStatus.UNAUTHORIZED:  # ACLs are off, so no host can join
+            facts.unread[HOSTS] = reasons.get(status_of(exc), str(exc))
+
+
+def _add_holders(api: API, facts: Facts, query: dict[str, str]) -> None:
+    try:
+        facts.holders = api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
+    except CommandFailed as exc:
+        facts.unread[REPORTS] = TOO_OLD if status_of(exc) == HTTPStatus.NOT_FOUND else str(exc)
+
+
+def _management_tokens(api: API, restored_index: int) -> list[ManagementToken]:
+    from caserver.server.state.stored import acl  # noqa: PLC0415 - only a restored cluster needs it
+
+    return [
+        ManagementToken(
+            token["AccessorID"], token["CreateIndex"] <= restored_index, token["Description"] == acl.INITIAL_DESCRIPTION
+        )
+        for token in _optional(api, "/v1/acl/tokens", policy=acl.MANAGEMENT_ID, stale="")
+    ]
+
+
+def _services(api: API) -> Iterator[str]:
+    """Yield the names of services with live leaves; none if the server cannot list them."""
+    for offset in range(0, _SERVICES_MAX, _PAGE):
+        found = _optional(api, "/v1/connect/ca/leaves", stale="", limit=str(_PAGE), offset=str(offset))
+        yield from (leaf["Service"] for leaf in found.get("Leaves", ()))
+        if len(found.get("Leaves", ())) < _PAGE:
+            return
+
+
+def _optional(api: API, path: str, **query: str) -> Any:
+    """Return an answer; an empty one if the server cannot give it."""
+    with suppress(CommandFailed):
+        return api.get("", path, **query)
+    return {}

@@ -1,0 +1,66 @@
+"""Lets ``doctor`` wait until each pending fault has ended or become a failure.
+
+So a restart causes no failure, and the exit code 0 still means that the next server may be stopped.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from math import inf
+
+from caserver.cli import progress
+from caserver.cli.api import API
+from caserver.cli.ca.checkup import Checkup
+from caserver.cli.flags import Flag, Parsed, UsageError
+from caserver.cli.style import is_released
+from caserver.cli.waiting import monotonic, pause
+from caserver.common.text.fields import go_duration
+from caserver.common.text.quoting import printable
+from caserver.health.codes import GRACE
+from caserver.health.judgement import Judgement
+from caserver.pki.checks import Severity
+
+_POLL = 1.0  # seconds
+_DEFAULT = GRACE + 5  # seconds
+_WAIT_MAX = 3600  # seconds
+
+WAIT_FLAG = Flag(
+    "wait",
+    f"Longest wait for the outcome of a new fault, such as a server that may only restart. The default is {_DEFAULT:g}s.",
+    placeholder="duration",
+)
+
+
+def longest_wait(parsed: Parsed) -> float:
+    """Return the seconds of ``-wait``."""
+    if "wait" not in parsed.given:
+        return _DEFAULT
+    try:
+        seconds = go_duration(parsed.text("wait"))
+    except ValueError:
+        seconds = inf
+    if not 0 <= seconds <= _WAIT_MAX:
+        raise UsageError(f'invalid value "{parsed.text("wait")}" for -wait: use a duration from 0s to 1h')
+    return seconds
+
+
+def await_outcome(
+    api: API,
+    checkup: Checkup,
+    seconds: float,
+    pause: Callable[[float], None] = pause,
+    clock: Callable[[], float] = monotonic,
+) -> tuple[Checkup, Judgement]:
+    """Return the first look whose worst finding is not pending, or the last one after ``seconds``."""
+    ends = clock() + seconds
+    with progress.shown_on(sys.stderr):
+        while True:
+            judgement = checkup.judge(tries=True)
+            worst = next(iter(judgement.findings), None)
+            if worst is None or worst.severity is not Severity.PENDING or clock() >= ends:
+                return checkup, judgement
+            if not is_released():
+                progress.update(f"Waiting up to {seconds:g} s to see whether a new fault ends: {printable(worst.code)}")
+            pause(_POLL)
+            checkup = Checkup(api)

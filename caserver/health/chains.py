@@ -1,0 +1,61 @@
+"""Whether services accept new leaves, by the chains and by what the holders have confirmed."""
+
+from __future__ import annotations
+
+from caserver.health.codes import CODES, finding
+from caserver.health.facts import Facts
+from caserver.health.holders import holder_counts, is_anyone_behind
+from caserver.pki.checks import Check, Severity
+
+_ALL_CONFIRMED = (
+    "all known holders have confirmed the new root, but deleted hosts and programs without a leaf do not report"
+)
+_END_OLD_ROOTS = (
+    "Check the remaining programs with doctor -tls, then remove each of these roots: caserver connect ca withdraw ID"
+)
+_UNREACHED = "FormerRootsUnreached"
+
+
+def check_chains(facts: Facts) -> list[Check]:
+    """Check the chains.
+
+    If they fail only with former roots, the confirmations of all holders make that a warning. It never becomes a success,
+    because the servers do not know every program that verifies leaves.
+    """
+    if facts.revocation.get("Step") == "shorten":  # on purpose, and advice to withdraw a root would skip its waits
+        return []
+    chains = _coded(facts.chains or _check_bundle(facts))
+    holders = facts.holders
+    if chains.severity is not Severity.FAILURE or not holders or is_anyone_behind(holders):
+        return [chains]
+    of_active = _coded(_check_bundle(facts, all_know_active=True))
+    if of_active.severity is Severity.FAILURE:  # no withdrawal helps, and chains may name the active root
+        return [chains]
+    if holders["Confirmed"] and not (holders["Written"] or holders["Unable"]):
+        of_former = finding("ChainsDoubtful", "chains", chains.result, f"{_ALL_CONFIRMED}. {_END_OLD_ROOTS}")
+    else:
+        remedy = f"no holder is known to be behind: {holder_counts(holders)}. {_END_OLD_ROOTS}"
+        of_former = finding(_UNREACHED, "chains", chains.result, remedy, fails_at=chains.fails_at)
+    return [of_former, of_active] if of_active.remedy else [of_former]
+
+
+def in_released_words(check: Check) -> Check:
+    """Return a check with the remedy that ``connect ca doctor`` has always printed for it."""
+    return check._replace(remedy=CODES[_UNREACHED].remedy) if check.code == _UNREACHED else check
+
+
+def _check_bundle(facts: Facts, *, all_know_active: bool = False) -> Check:
+    from msgspec import convert  # noqa: PLC0415 - both load slowly, and a command rarely needs them
+
+    from caserver.pki.diagnosis import TrustBundle, check_bundle  # noqa: PLC0415
+
+    return check_bundle(convert(facts.bundle, TrustBundle), facts.now, all_know_active=all_know_active)
+
+
+def _coded(check: Check) -> Check:
+    if not check.remedy:
+        return check
+    code = "ChainsDoubtful" if check.is_warning else "ChainsRejected"
+    if check.remedy == CODES[_UNREACHED].remedy:  # an older server sends no code
+        code = _UNREACHED
+    return finding(code, check.name, check.result, check.remedy, fails_at=check.fails_at)

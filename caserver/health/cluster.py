@@ -1,0 +1,220 @@
+"""Turn the answers of the HTTP API about the health of a CA into checks, each with a remedy. Pure functions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime
+from math import inf
+from typing import Any
+
+from caserver.common.text.fields import go_duration
+from caserver.common.text.quoting import first_few
+from caserver.health.codes import READY_CODES, finding
+from caserver.health.facts import Condition, ManagementToken
+from caserver.pki.checks import Check, Severity, check_service_names
+
+_HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
+_SERVERS_MIN = 3
+_HOSTS_NAMED = 3
+_TRAILING_MAX = 250  # log entries that a healthy server may lack
+
+WARNINGS = {name for name, code in READY_CODES.items() if code.severity is Severity.WARNING}
+NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
+REMEDIES = {name: code.remedy for name, code in READY_CODES.items()}
+
+
+def check_servers(health: Any, now: datetime | None = None) -> list[Check]:
+    """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending."""
+    leader = next((each["Name"] for each in health["Servers"] if each["Leader"]), None)
+    spare = health["FailureTolerance"]
+    margin = f"{spare} more may fail" if spare else "the next failure stops the CA"
+    if leader is None:
+        margin = "the CA has no leader and signs nothing"
+    found = []
+    for server in health["Servers"]:
+        if fault := _fault_of(server, has_leader=leader is not None):
+            code, text, remedy = fault
+            lasted = inf if now is None else _lasted(server, health, now)
+            found.append(finding(code, "servers", f"{server['Name']} {text}; {margin}", remedy, lasted=lasted))
+    return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
+
+
+def _fault_of(server: Any, *, has_leader: bool) -> tuple[str, str, str] | None:
+    """Return code, text and remedy for a server that is no healthy voter."""
+    if server["SerfStatus"] != "alive":
+        return "ServerUnreachable", "is down or cut off", "start it, or read its log"
+    if has_leader and not server["Healthy"]:
+        contact = server["LastContact"]
+        rounded = re.sub(r"(?<=\.\d)\d+", "", contact)
+        if contact != "never" and go_duration(contact) > _HANGS_AFTER:
+            text = f"does not answer and may hang (last contact: {rounded})"
+            return "ServerUnreachable", text, "restart it, or look for the reason in its log"
+        return "ServerBehind", f"falls behind (last contact: {rounded})", ""
+    if not server["Voter"]:
+        return "NotAVoter", "is catching up and has no vote", "wait, and stop no other server until then"
+    return None
+
+
+def _lasted(server: Any, health: Any, now: datetime) -> float:
+    """Return the age of a server's fault in seconds: its silence, or the time that it has had to catch up."""
+    steady_for = (now - datetime.fromisoformat(server["StableSince"])).total_seconds()
+    if server["LastContact"] == "never":
+        return steady_for
+    silence = go_duration(server["LastContact"])
+    lag = max(other["LastIndex"] for other in health["Servers"]) - server["LastIndex"]
+    is_catching_up = server["SerfStatus"] == "alive" and (lag > _TRAILING_MAX or not server["Voter"])
+    return max(silence, steady_for) if is_catching_up else silence
+
+
+def check_releases(upgrade: Any) -> Check:
+    """Describe the answer of ``/v1/operator/upgrade``. An unfinished upgrade is no fault."""
+    names: dict[str, list[str]] = {}
+    for each in upgrade["Servers"]:
+        names.setdefault(each["Release"] or "unknown", []).append(each["Name"])
+    facts = [f"{release} on {', '.join(servers)}" for release, servers in names.items()]
+    return Check("releases", "; ".join(filter(None, [*facts, f"cluster level {upgrade['Level']}", upgrade["Hint"]])))
+
+
+def check_problems(name: str, degraded: Iterable[Any]) -> list[Check]:
+    """Check the ``Degraded`` of an answer. A problem may have its age in seconds as ``Lasted``."""
+    found = [
+        finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=problem.get("Lasted", inf))
+        for problem in degraded
+    ]
+    return found or [Check(name, "healthy")]
+
+
+def check_cleanups(cleanups: Iterable[Any], degraded: Iterable[Any]) -> list[Check]:
+    """Warn of each cleanup that is held back: the answer of ``/v1/connect/ca/cleanup``. A failed one is in ``degraded``."""
+    failed = " ".join(each["Reason"] for each in degraded if each["Code"] == "CleanupOwed")
+    return [
+        finding(
+            "CleanupHeld",
+            "cleanups",
+            f"{next(iter(each['Left']), 'a leftover')} may remain at the provider {each['Provider']}: {each['Reason']}",
+            f"to keep it, or after you have removed it yourself, run: caserver connect ca cleanup forget {each['ID']}",
+        )
+        for each in cleanups
+        if each["Reason"] and f"cleanup {each['ID']} " not in failed
+    ]
+
+
+def check_expiry(forecast: Any) -> list[Check]:
+    """Check that nothing expires unless a person acts soon: the answer of ``/v1/connect/ca/forecast``."""
+    found, events = list[Check](), forecast["Events"]
+    for each in events:
+        if each["Urgent"] or each["Problem"]:
+            why = f", and its renewal fails: {each['Problem']}" if each["Problem"] else ""
+            expires = datetime.fromisoformat(each["ExpiresAt"])
+            code = "RenewalFails" if each["Automatic"] else "ExpiresSoon"
+            remedy = "" if each["Automatic"] else each["Action"]  # otherwise it is an action of caserver
+            found.append(finding(code, "expiry", f"{each['Subject']} expires{why}", remedy, fails_at=expires))
+    later = (f"nothing to replace by hand until {each['ActAt']}" for each in events if not each["Automatic"])
+    unchecked = ", ".join(forecast["UncheckedServers"])
+    unknown = f"; not checked: HTTPS certificates of {unchecked}" if unchecked else ""
+    return found or [Check("expiry", next(later, "nothing to replace by hand") + unknown)]
+
+
+def check_secret(keyring: Any) -> list[Check]:
+    """Warn of an unfinished change of the cluster secret: the answer of ``/v1/operator/keyring``."""
+    problem = "a change of the cluster secret is unfinished, so two secrets admit a server"
+    if not (step := keyring.get("NextStep")):
+        return []
+    return [finding("SecretChangeUnfinished", "secret", problem, f"{step} See caserver help change-secret")]
+
+
+def check_names(services: Iterable[str]) -> list[Check]:
+    """Warn if SPIFFE does not allow some of these names."""
+    return [finding("NamesNotPortable", check.name, check.result) for check in check_service_names(services)]
+
+
+def check_issuer(warnings: Iterable[str]) -> list[Check]:
+    """Return the ``Warnings`` of ``/v1/connect/ca/jwt-issuer`` as findings."""
+    parts = (warning.partition("; ") for warning in warnings)
+    return [finding("JWTIssuerLost", "JWT issuer", problem, remedy) for problem, _, remedy in parts]
+
+
+def check_inherited_tokens(tokens: Sequence[ManagementToken]) -> list[Check]:
+    """Warn if a new cluster has a management token of its own, and still accepts those of its backup."""
+    old = [token.accessor_id for token in tokens if token.is_restored]
+    if not (old and any(token.is_initial and not token.is_restored for token in tokens)):
+        return []
+    problem = f"management tokens from before the restore still work: {first_few(old)}"
+    return [finding("TokensInherited", "tokens", problem)]
+
+
+def check_production(health: Any, settings: Any, conditions: Sequence[Condition] = ()) -> list[Check]:
+    """Warn of everything that a production cluster lacks; ``settings`` are those of one server, or empty.
+
+    The ``conditions`` add the other servers. For each lack, only the first server is named.
+    """
+    name = settings.get("NodeName", "this server")
+    found = []
+    if settings.get("ACLsEnabled") is False:
+        found.append(("ACLs are off, so every client may do everything", "turn them on, with the default policy deny"))
+    elif settings.get("ACLDefaultPolicy") == "allow":
+        problem = "the default policy of ACLs is allow, so a client without a token gets every identity"
+        found.append((problem, "give the services tokens, then run caserver acl enable -default-policy=deny"))
+    found += _lacks_of_servers(settings, conditions) if settings else ()
+    if len(health["Servers"]) < _SERVERS_MIN:
+        found.append((f"the cluster has fewer than {_SERVERS_MIN} servers, so one failure stops the CA", "add servers"))
+    topics = {"ACLsEnabled": "ACLs", "HTTPSAddrs": "HTTPS", "Backups": "backups"}
+    if unknown := ", ".join(topic for key, topic in topics.items() if settings.get(key) is None):
+        remedy = "upgrade it, or read its configuration" if settings else "use a token that has agent:read"
+        found.append((f"unknown, because {name} does not report it: {unknown}", remedy))
+    return [
+        finding("NotForProduction", "production", problem, f"{remedy}; see caserver help production")
+        for problem, remedy in found
+    ] or [Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")]
+
+
+def _lacks_of_servers(settings: Any, conditions: Sequence[Condition]) -> Iterator[tuple[str, str]]:
+    name = settings.get("NodeName", "this server")
+    plain = [name] if settings.get("HTTPSAddrs") == [] else []
+    plain += [condition.server for condition in conditions if not condition.serves_https]
+    if plain:
+        yield f"{plain[0]} does not serve HTTPS", "set tls { auto = true } on every server"
+    unsaved = [name] if settings.get("Backups") == "off" else []
+    unsaved += [condition.server for condition in conditions if not condition.writes_backups]
+    if unsaved:
+        yield f"{unsaved[0]} writes no automatic backups", 'set snapshot { dir = "..." } on every server'
+
+
+def check_hosts(status: Any) -> list[Check]:
+    """Warn of copied keys, and of hosts that are out of contact; nothing if no host has joined.
+
+    Vanished machines are only counted, because the check of the holders has their warning.
+    """
+    if not (total := status.get("Joined")):
+        return []
+    found = []
+    if shared := status["Shared"]:
+        names = _host_names([host for host in status["Hosts"] if len(host.get("Machines", ())) > 1], shared)
+        found.append(("HostKeyShared", f"several machines use the key of {shared} of {total}{names}"))
+    if status["MissingSinceRestore"]:
+        found.append(
+            ("HostsMissing", f"{status['MissingSinceRestore']} of {total} have not logged in since the restore")
+        )
+    found += _hosts_out_of_contact(status)
+    return [finding(code, "hosts", result) for code, result in found] or [Check("hosts", _host_counts(status))]
+
+
+def _hosts_out_of_contact(status: Any) -> Iterator[tuple[str, str]]:
+    total = status["Joined"]
+    if away := status.get("Away"):
+        hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
+        yield "HostsAway", f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}"
+    if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
+        yield "HostsSilent", f"{status['Silent']} of {total} have not logged in for an hour"
+
+
+def _host_counts(status: Any) -> str:
+    counts = [f"{status[member]} {member.lower()}" for member in ("Vanished", "Gone", "Unknown") if status.get(member)]
+    return f"{status['Joined']} joined, {', '.join(counts) or 'none is silent'}"
+
+
+def _host_names(hosts: list[Any], total: int) -> str:
+    """Return the first names after a colon. The status lists only a few hosts, so there may be none."""
+    names = [host.get("Name", host["ID"]) for host in hosts[:_HOSTS_NAMED]]
+    return f": {', '.join(names)}{', ...' if total > len(names) else ''}" if names else ""

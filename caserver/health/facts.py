@@ -1,0 +1,73 @@
+"""All that the rules of health read."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from caserver.pki.checks import Check
+
+TOO_OLD = "a server runs release 0.3.0 or older"
+NO_ACL_READ = "the token lacks acl:read"
+HOSTS = "the hosts"
+REPORTS = "the reports of workload agents"
+
+
+class Fault(NamedTuple):
+    """A problem whose age is known."""
+
+    code: str
+    reason: str
+    lasted: float  # seconds
+
+
+class Condition(NamedTuple):
+    """One server by its own account, with the results of its trials."""
+
+    server: str
+    is_leader: bool
+    faults: tuple[Fault, ...]
+    untried: str  # why it is unknown whether it can sign
+    serves_https: bool
+    writes_backups: bool
+
+
+class ManagementToken(NamedTuple):
+    """A token with the policy global-management."""
+
+    accessor_id: str
+    is_restored: bool  # it is older than the latest restore
+    is_initial: bool
+
+
+@dataclass
+class Facts:
+    """One look at a cluster. Members of the type ``Any`` have the form of the released routes, so older servers can supply them.
+
+    A member stays empty if it could not be read.
+    """
+
+    now: datetime
+    level: int
+    bundle: Any  # /v1/connect/ca/roots
+    problems: Any = ()  # the Degraded of /v1/status/ready
+    is_led: bool = True  # health and forecast are those of the leader
+    health: Any = field(default_factory=dict)
+    forecast: Any = field(default_factory=dict)
+    upgrade: Any = field(default_factory=dict)
+    keyring: Any = field(default_factory=dict)
+    settings: Any = field(default_factory=dict)  # of the server that answers: its DebugConfig, and Backups
+    hosts: Any = field(default_factory=dict)
+    holders: Any = field(default_factory=dict)
+    revocation: Any = field(default_factory=dict)  # while one is unfinished
+    algorithms: Any = field(default_factory=dict)
+    cleanups: Any = ()
+    chains: Check | None = None  # the result of an older server, which saves loading the certificate library
+    services: Sequence[str] = ()  # with live leaves
+    issuer_warnings: Sequence[str] = ()
+    tokens: Sequence[ManagementToken] = ()  # only after a restore
+    conditions: Sequence[Condition] = ()  # that of the server that answers is the first
+    unasked: dict[str, str] = field(default_factory=dict)  # server -> why its condition is missing, if that matters
+    unread: dict[str, str] = field(default_factory=dict)  # subject -> why it could not be checked

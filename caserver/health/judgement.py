@@ -1,0 +1,119 @@
+"""From facts to one verdict."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Literal, NamedTuple
+
+from caserver.health import algorithms, cluster, holders
+from caserver.health.chains import check_chains
+from caserver.health.codes import finding
+from caserver.health.facts import REPORTS, TOO_OLD, Facts
+from caserver.health.trials import REVOKING, check_reported, check_signing
+from caserver.pki.checks import Check, Severity
+
+Word = Literal["healthy", "warning", "unknown", "problem"]
+
+_REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
+_WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
+
+
+class Judgement(NamedTuple):
+    """The results of all checks."""
+
+    checks: Sequence[Check]  # also those that have passed
+    unread: Mapping[str, str]  # subject -> why it could not be checked
+    is_dev: bool = False  # a development server is not meant for production, so that is no finding
+
+    @property
+    def findings(self) -> list[Check]:
+        """The checks that have not passed, the worst first."""
+        found = (check for check in self.checks if check.remedy)
+        return sorted((check for check in found if not (self.is_dev and check.code == "NotForProduction")), key=_order)
+
+    @property
+    def counts(self) -> Counter[Severity]:
+        """The number of findings of each severity."""
+        return Counter(check.severity for check in self.findings)
+
+    @property
+    def word(self) -> Word:
+        """The verdict. It is unknown while a fault is pending, so that no script stops a second server."""
+        counts = self.counts
+        if counts[Severity.FAILURE]:
+            return "problem"
+        if self.unread or counts[Severity.PENDING]:
+            return "unknown"
+        return "warning" if counts else "healthy"
+
+    @property
+    def headline(self) -> str:
+        """The verdict in one sentence."""
+        counts = self.counts
+        warnings = _counted(counts[Severity.WARNING], "warning")
+        if counts[Severity.FAILURE]:
+            problems = _counted(counts[Severity.FAILURE] + counts[Severity.PENDING], "problem")
+            return f"Not healthy: {problems}{f' and {warnings}' if counts[Severity.WARNING] else ''}."
+        if counts[Severity.PENDING]:
+            return f"Undecided: {_counted(counts[Severity.PENDING], 'new fault')} may end within seconds."
+        if self.unread:
+            return f"Unknown: could not check {' and '.join(self.unread)}."
+        return f"Working, with {warnings}." if counts else "Healthy: no problem found."
+
+
+def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
+    """Apply all rules. The key exchange is never a fault, and costs a request to each server."""
+    reported = check_reported(facts)
+    checks = [
+        *check_chains(facts),
+        *(cluster.check_servers(facts.health, facts.now) if facts.health else ()),
+        *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
+        *reported,
+        *check_signing(facts, reported),
+        *(cluster.check_expiry(facts.forecast) if facts.forecast else ()),
+        *cluster.check_secret(facts.keyring),
+        *cluster.check_names(facts.services),
+        *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
+        *cluster.check_hosts(facts.hosts),
+        *cluster.check_inherited_tokens(facts.tokens),
+        *cluster.check_issuer(facts.issuer_warnings),
+        *cluster.check_cleanups(facts.cleanups, facts.health.get("Degraded", ())),
+        *_check_holders(facts),
+        *([algorithms.check_key_exchange(facts.algorithms)] if with_key_exchange else ()),
+        *(algorithms.check_signatures(facts.algorithms) if algorithms.has_mldsa_root(facts.bundle["Roots"]) else ()),
+        *algorithms.check_bundle_form(facts.algorithms),
+    ]
+    return Judgement(checks, _unread(facts), bool(facts.settings.get("DevMode")))
+
+
+def _check_holders(facts: Facts) -> list[Check]:
+    if not facts.holders:
+        reason = facts.unread.get(REPORTS, TOO_OLD)
+        return [] if reason == TOO_OLD else [finding("NotChecked", "holders", f"not checked: {reason}")]
+    return [
+        *holders.check_holders(facts.holders, facts.now),
+        *holders.check_blockers(facts.holders, facts.level),
+        holders.check_revocation(facts.holders, settle=holders.SETTLE, pause=holders.AGENT_PAUSE),
+    ]
+
+
+def _unread(facts: Facts) -> dict[str, str]:
+    unread = {}
+    silent = ", ".join(facts.forecast.get("UncheckedServers", ()))
+    if silent and all(server["Healthy"] for server in facts.health.get("Servers", ())):  # otherwise a check names it
+        unread["some HTTPS certificates"] = f"no answer from {silent}"
+    unread |= facts.unread
+    levels = (server["MaxLevel"] or 0 for server in facts.upgrade.get("Servers", ()))
+    if facts.holders and any(0 < level < _REPORTS_LEVEL for level in levels):
+        unread[REPORTS] = TOO_OLD
+    return unread
+
+
+def _order(check: Check) -> tuple[int, bool, bool]:
+    """Put causes first. Chains fail while another problem prevents a root, and a revocation waits for all other problems."""
+    return _WORST_FIRST.index(check.severity), check.code == REVOKING, check.name == "chains"
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

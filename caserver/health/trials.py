@@ -1,0 +1,66 @@
+"""The problems that the servers report about themselves, with the results of their trials."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problems
+from caserver.health.codes import READY_CODES, finding, has_grace
+from caserver.health.facts import Condition, Facts
+from caserver.health.holders import revocation_remedy
+from caserver.pki.checks import Check
+
+SIGNING = "signing"
+REVOKING = "RevocationUnfinished"
+_CANNOT_SIGN = {"SigningFails", "CannotSignAsLeader", "KeyUnreachable", "ClockSkew", "CATrouble"}
+
+
+def check_reported(facts: Facts) -> list[Check]:
+    """Check the problems of the CA, and then the further ones of the server that answers."""
+    of_ca = facts.health.get("Degraded", ())
+    covered = {"ServerUnreachable", *NAMED_FOR_OPERATORS.intersection(problem["Code"] for problem in of_ca)}
+    further = [problem for problem in facts.problems if problem not in of_ca and problem["Code"] not in covered]
+    known, own = _with_ages(facts, of_ca, further) if facts.conditions else (of_ca, further)
+    checks = [*(check_problems("CA", known) if facts.is_led else ()), *check_problems("this server", own)]
+    if facts.revocation.get("Finishes"):  # its remedy then depends on what blocks it
+        remedy = revocation_remedy(facts.revocation)
+        checks = [check._replace(remedy=remedy) if check.code == REVOKING else check for check in checks]
+    return checks
+
+
+def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tuple[list[Any], list[Any]]:
+    """Take the problems that can be pending from the conditions. The released routes have no ages, and were read later."""
+    replaced = {fault.code for condition in facts.conditions for fault in condition.faults if has_grace(fault.code)}
+    if any(condition.is_leader for condition in facts.conditions):
+        replaced.update(filter(has_grace, READY_CODES))
+    known = [problem for problem in of_ca if problem["Code"] not in replaced]
+    own = [problem for problem in further if not has_grace(problem["Code"])]
+    here, *others = facts.conditions
+    (known if here.is_leader and facts.is_led else own).extend(_problems_of(here, is_named=False))
+    for condition in others:
+        known += _problems_of(condition, is_named=not condition.is_leader)
+    return known, own
+
+
+def _problems_of(condition: Condition, *, is_named: bool) -> Iterator[Any]:
+    for fault in condition.faults:
+        place = f"on {condition.server}: " if is_named and fault.code != "CannotSignAsLeader" else ""
+        yield {"Code": fault.code, "Reason": place + fault.reason, "Lasted": fault.lasted}
+
+
+def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:
+    """Name the servers that have made no trial. If all trials have passed, say so; failed ones are ``reported``."""
+    if not (facts.is_led and facts.bundle["Roots"]):
+        return []
+    untried = {condition.server: condition.untried for condition in facts.conditions if condition.untried}
+    if untried := untried | facts.unasked:
+        texts = (f"not checked on {server}: {reason}" for server, reason in sorted(untried.items()))
+        return [finding("SigningNotChecked", SIGNING, text) for text in texts]
+    leader = next((condition.server for condition in facts.conditions if condition.is_leader), "")
+    if not leader or any(check.code in _CANNOT_SIGN for check in reported):
+        return []
+    followers = ", ".join(sorted(condition.server for condition in facts.conditions if not condition.is_leader))
+    return [
+        Check(SIGNING, f"{leader} has signed a trial leaf" + (f"; {followers} could take over" if followers else ""))
+    ]

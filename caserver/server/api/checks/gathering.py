@@ -1,0 +1,168 @@
+"""Collects the facts for the rules of health. A part that cannot be read is noted, and hides no other part."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from msgspec import json
+
+from caserver.common.environment import epoch_seconds
+from caserver.errors import CaserverError
+from caserver.health.algorithms import has_unusual_root
+from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, ManagementToken
+from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Permission
+from caserver.server.api.call import Call, NodeView
+from caserver.server.api.documents.ca import Cleanups, Roots, instant
+from caserver.server.api.documents.debug_config import debug_config
+from caserver.server.api.freshness import confirm
+from caserver.server.api.handlers import algorithms, connect_ca, holders, hosts, jwts, operator, upgrade
+from caserver.server.api.handlers.revocation import RevocationStatus
+from caserver.server.api.options import Options
+from caserver.server.api.route import Handler
+from caserver.server.authority.cluster_servers import servers
+from caserver.server.operations.ca import ReadCleanups, ReadForecast, ReadRevocation
+from caserver.server.operations.cluster import ReadServers
+from caserver.server.operations.health import ReadCondition
+from caserver.server.operations.request import Request
+from caserver.server.state.machine.revocation import is_unfinished
+from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, MANAGEMENT_ID
+
+AskLeader = Callable[[Request[Any]], Awaitable[Any]]
+
+_OWN_READ = Call(Options(stale=True), remote="")
+_OF_LEADER = "what only the leader knows"
+
+
+class Gathering:
+    """One look at the cluster, from this server."""
+
+    def __init__(
+        self, node: NodeView, ask_leader: AskLeader, may: Callable[[Permission], bool], *, tries: bool = False
+    ) -> None:
+        """``may`` says what the caller may read. ``tries``: the servers make their trials now, and count their holders."""
+        self._node = node
+        self._ask_leader = ask_leader
+        self._may = may
+        self._tries = tries
+        self._facts = Facts(instant(epoch_seconds(node.clock)), node.log.state.level, {}, is_led=False)
+
+    async def facts(self) -> Facts:
+        """Return the facts. The trials come first, so that no other part shows a fault that they have found repaired."""
+        facts = self._facts
+        silent = await self._read_conditions()
+        with self._part(_OF_LEADER):
+            await self._read_leader()
+        if not facts.is_led:
+            await self._read_without_leader()
+        self._note_silent(silent)
+        await self._read_state()
+        await self._read_access()
+        if facts.bundle["Roots"]:
+            with self._part(REPORTS):
+                survey = await self._node.surveyor.current(exact=self._tries)
+                facts.holders = _plain(holders.holders_of(self._node, survey))
+        facts.now = instant(epoch_seconds(self._node.clock))
+        return facts
+
+    @contextmanager
+    def _part(self, subject: str) -> Iterator[None]:
+        try:
+            yield
+        except CaserverError as exc:
+            self._facts.unread[subject] = exc.detail
+
+    async def _read_conditions(self) -> set[str]:
+        """Read the conditions of the servers; return the names of those that have given none."""
+        node = self._node
+        request = ReadCondition(self._tries, names_methods=self._may(ACL_READ))
+        peers = node.log.leadership.peers
+        is_known = self._facts.level >= request.operation.level
+        asking = [node.conditions.of_other(name, request) for name in sorted(peers) if is_known and peers[name]]
+        answers = await asyncio.gather(node.conditions.own(request), *asking)
+        self._facts.conditions = [condition for condition in answers if condition]
+        return set(peers) - {condition.server for condition in self._facts.conditions}
+
+    def _note_silent(self, silent: set[str]) -> None:
+        """Note the servers whose trials are unknown, unless another check names them or their key is in the state."""
+        facts = self._facts
+        reason = "it did not answer"
+        if facts.level < ReadCondition.operation.level:
+            reason = "servers share their trials only after the upgrade is finished"
+            root = self._node.log.state.active_root
+            if root is None or root.key_name or not root.backend:
+                return
+        healthy = {server["Name"] for server in facts.health.get("Servers", ()) if server["Healthy"]}
+        facts.unasked = dict.fromkeys(silent & healthy, reason)
+
+    async def _read_leader(self) -> None:
+        node = self._node
+        facts = self._facts
+        if node.log.leadership.leader is None:  # a request would wait for an election
+            facts.unread[_OF_LEADER] = "no leader is known"
+            return
+        await confirm(node)
+        found = await self._ask_leader(ReadServers())
+        expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
+        health, forecast = await asyncio.gather(operator.health_of(node, found), connect_ca.forecast_of(node, expiries))
+        facts.health = _plain(health)
+        facts.forecast = _plain(forecast)
+        facts.is_led = True
+        if node.log.state.cleanups:
+            facts.cleanups = _plain(Cleanups.from_attributes(await self._ask_leader(ReadCleanups())))["Cleanups"]
+        if is_unfinished(node.log.state):
+            with suppress(CaserverError):  # as below cluster level 5; the finding then lacks only its exact remedy
+                revocation = _plain(RevocationStatus.of(await self._ask_leader(ReadRevocation()), node.log.state))
+                facts.revocation = revocation if revocation["RootIDs"] else {}
+
+    async def _read_without_leader(self) -> None:
+        node = self._node
+        self._facts.forecast = _plain(await connect_ca.forecast_of(node, node.expiries()))
+        with self._part("the servers"):
+            found = servers(await node.raft.status(), now=node.clock.now().timestamp())
+            self._facts.health = _plain(await operator.health_of(node, found))
+
+    async def _read_state(self) -> None:
+        node = self._node
+        facts = self._facts
+        facts.bundle = _plain(Roots.of(node.log.state))
+        facts.problems = _plain(node.ready().degraded)
+        facts.upgrade = await self._answer_of(upgrade.get_upgrade)
+        facts.keyring = await self._answer_of(operator.get_keyring)
+        facts.issuer_warnings = (await self._answer_of(jwts.get_issuer))["Warnings"]
+        if self._tries or has_unusual_root(facts.bundle["Roots"]):
+            facts.algorithms = await self._answer_of(algorithms.get_algorithms)
+        _, services = await node.inventory.read()
+        facts.services = sorted(services.by_name)
+        if self._may(AGENT_READ.of(node.node_name)):
+            settings = debug_config(node.settings(), node.gate.mode, 0.0, len(node.log.leadership.servers))
+            facts.settings = settings | {"Backups": "off" if node.settings().snapshot.dir is None else "on"}
+
+    async def _read_access(self) -> None:
+        node = self._node
+        facts = self._facts
+        if not node.gate.mode.enabled:  # no host can join
+            return
+        if not self._may(ACL_READ):
+            facts.unread[HOSTS] = NO_ACL_READ
+            return
+        with self._part(HOSTS):
+            facts.hosts = await self._answer_of(hosts.get_hosts_status)
+        if restored := node.log.state.restored_index:
+            facts.tokens = sorted(
+                ManagementToken(accessor_id, token.create_index <= restored, token.description == INITIAL_DESCRIPTION)
+                for accessor_id, token in node.log.state.acl.tokens.items()
+                if MANAGEMENT_ID in token.policies and not token.is_expired(node.gate.now())
+            )
+
+    async def _answer_of(self, handler: Handler) -> Any:
+        """Return the answer of a route that needs only the state of this server."""
+        body = (await handler(self._node, _OWN_READ)).body
+        return json.decode(body.plain) if body else {}
+
+
+def _plain(document: object) -> Any:
+    """Return a document as a client gets it."""
+    return json.decode(json.encode(document))

@@ -1,0 +1,74 @@
+"""Counts the findings for the metric. The leader judges, and the followers repeat its counts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from math import inf
+
+from caserver.common.awaiting import shielded, wait_at_most
+from caserver.errors import CaserverError
+from caserver.health.codes import CODES
+from caserver.health.judgement import judge
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.call import NodeView
+from caserver.server.api.checks.gathering import Gathering
+from caserver.server.operations.health import CountFindings, FindingsCounted
+from caserver.server.operations.table import Handlers
+
+_PROMPT = 0.5  # seconds that a scrape waits; then it gets the former counts, because a server may hang
+_AGE_MAX = 150.0  # seconds for which the former counts may stand in
+_WALKED_PER_SECOND = 1000  # hosts and leaves; a large cluster is judged less often
+_PAUSE_MAX = 60  # seconds
+_NOT_CHECKED = "NotChecked", str(CODES["NotChecked"].severity)
+_UNKNOWN = FindingsCounted(((*_NOT_CHECKED, 1),))
+
+
+class Tally:
+    """The latest counts of this server."""
+
+    def __init__(self, node: Callable[[], NodeView]) -> None:
+        self._node = node
+        self._counting: asyncio.Future[None] | None = None
+        self._latest = _UNKNOWN
+        self._counted_at = -inf  # monotonic
+        self.handlers: Handlers = {CountFindings: self._answer}
+
+    async def promptly(self) -> FindingsCounted:
+        """Return the present counts, or the former ones rather than wait."""
+        clock = self._node().clock
+        await wait_at_most(clock, _PROMPT, self._refreshed())
+        return self._latest if clock.monotonic() - self._counted_at < _AGE_MAX else _UNKNOWN
+
+    async def _answer(self, _caller: Caller, _request: CountFindings) -> FindingsCounted:
+        await self._refreshed()
+        return self._latest
+
+    def _refreshed(self) -> asyncio.Future[None]:
+        if self._counting is None or self._counting.done():
+            self._counting = asyncio.ensure_future(self._refresh())
+        return shielded(self._counting)
+
+    async def _refresh(self) -> None:
+        node = self._node()
+        walked = len(node.log.state.acl.hosts) + node.log.state.ledger.leaf_count
+        if node.clock.monotonic() - self._counted_at < min(_PAUSE_MAX, walked // _WALKED_PER_SECOND):
+            return
+        try:
+            self._latest = await self._count(node)
+        except CaserverError:
+            self._latest = _UNKNOWN
+        self._counted_at = node.clock.monotonic()
+
+    async def _count(self, node: NodeView) -> FindingsCounted:
+        leader = node.log.leadership.leader
+        if leader is not None and leader != node.node_name:
+            if node.log.state.level < CountFindings.operation.level:
+                return FindingsCounted(())
+            return await node.leader.ask(leader, Caller(source=node.node_name), CountFindings())
+        # The token of a scrape has only agent:read. It gets codes and numbers, but no names.
+        judgement = judge(await Gathering(node, node.telemetry.dispatcher.read_own, may=lambda _: True).facts())
+        counts = Counter((check.code, str(check.severity)) for check in judgement.findings)
+        counts.update(_NOT_CHECKED for _ in judgement.unread)
+        return FindingsCounted(tuple((code, severity, count) for (code, severity), count in sorted(counts.items())))

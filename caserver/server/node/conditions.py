@@ -1,0 +1,96 @@
+"""The condition of each server: the results of its trials, and the faults whose severity depends on their age."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+
+from caserver.common.awaiting import within
+from caserver.common.environment import Clock
+from caserver.errors import CaserverError
+from caserver.health.codes import READY_CODES, finding, has_grace
+from caserver.health.facts import Condition, Fault
+from caserver.pki.checks import Severity
+from caserver.server.acl.permissions import Caller
+from caserver.server.authority.access.key_sets import KeySets
+from caserver.server.authority.authority import Authority
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.node.to_leader import LeaderClient
+from caserver.server.operations.health import ConditionRead, ReadCondition
+from caserver.server.operations.request import PEER_TIMEOUT
+from caserver.server.operations.table import Handlers
+from caserver.server.state.log import Log
+
+
+class Conditions:
+    """Describes this server, and asks the others."""
+
+    def __init__(
+        self,
+        log: Log,
+        *,
+        authority: Authority,
+        key_sets: KeySets,
+        leader: Callable[[], LeaderClient],
+        settings: Callable[[], AgentConfig],
+        membership: Callable[[], Iterable[Fault]],
+        clock: Clock,
+    ) -> None:
+        """``membership`` returns the faults of a server without a leader, or without a vote."""
+        self._log = log
+        self._authority = authority
+        self._key_sets = key_sets
+        self._leader = leader
+        self._settings = settings
+        self._membership = membership
+        self._clock = clock
+        self._was_asked = False
+        self.handlers: Handlers = {ReadCondition: self._answer}
+
+    async def own(self, request: ReadCondition) -> Condition:
+        """Return the condition of this server."""
+        if request.tries:
+            fetches = [self._key_sets.fetch_now()] if self._log.leadership.is_leader else []
+            await asyncio.gather(self._authority.try_signing(), *fetches)
+        elif self._authority.ability.unchecked and not self._was_asked:  # its first trial may be yet to come
+            await self._authority.try_signing()
+        self._was_asked = self._log.state.active_root is not None
+        settings = self._settings()
+        return Condition(
+            server=self._log.leadership.node,
+            is_leader=self._log.leadership.is_leader,
+            faults=(*self._membership(), *self._of_trials(names_methods=request.names_methods)),
+            untried=self._authority.ability.unchecked,
+            serves_https=settings.tls is not None and bool(settings.ports.https),
+            writes_backups=settings.snapshot.dir is not None,
+        )
+
+    async def of_other(self, server: str, request: ReadCondition) -> Condition | None:
+        """Return the condition of another server; None if it does not answer."""
+        asking = self._leader().ask(server, Caller(source=self._log.leadership.node), request)
+        try:
+            answer = await within(self._clock, request.operation.timeout if request.tries else PEER_TIMEOUT, asking)
+        except (CaserverError, TimeoutError):
+            return None
+        return answer.condition
+
+    def failures(self) -> Iterator[tuple[str, str]]:
+        """Yield code and reason of the trials that have failed for long, for servers and commands of older releases."""
+        for fault in self._of_trials(names_methods=False):
+            severity = finding(fault.code, "", "", lasted=fault.lasted).severity
+            if severity is Severity.FAILURE and fault.code not in READY_CODES:
+                yield fault.code, fault.reason
+
+    async def _answer(self, _caller: Caller, request: ReadCondition) -> ConditionRead:
+        return ConditionRead(await self.own(request))
+
+    def _of_trials(self, *, names_methods: bool) -> Iterator[Fault]:
+        in_ready = dict(self._authority.degraded)
+        for symptom in self._authority.ability.symptoms:
+            if has_grace(symptom.code) or symptom.code not in in_ready:
+                yield Fault(symptom.code, symptom.reason, symptom.lasted)
+        for fault in self._key_sets.faults() if self._log.leadership.is_leader else ():
+            reason = "the keys of an auth method cannot be fetched; `caserver doctor` with acl:read names it"
+            if names_methods:
+                reason = f"the keys of the auth method {fault.method} cannot be fetched: {fault.reason}"
+            yield Fault("KeySetStale" if fault.has_keys else "KeySetUnavailable", reason, fault.lasted)

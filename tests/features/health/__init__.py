@@ -1,0 +1,1 @@
+"""The verdict on the health of a cluster: route, commands and metric."""

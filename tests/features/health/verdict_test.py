@@ -1,0 +1,274 @@
+"""Route, commands and metric give one severity, at the leader and at a follower."""
+
+import asyncio
+import io
+import json
+import re
+from contextlib import asynccontextmanager, redirect_stdout
+from datetime import timedelta
+
+import pytest
+import pytest_asyncio
+from msgspec.structs import replace
+
+from caserver.cli import main
+from caserver.cli.api import API
+from caserver.cli.ca.checkup import Checkup
+from caserver.cli.ca.outcome import await_outcome
+from caserver.cli.flags import Parsed
+from caserver.cli.waiting import local_time
+from caserver.common.environment import InlineWorkers, release
+from caserver.errors import ProviderRefused
+from caserver.health.codes import ELECTION_GRACE, GRACE
+from caserver.server.internode.releases import Release
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from caserver.server.raft.status import PeerStatus
+from tests.contract.acl_world import MASTER, get, put, secret_of
+from tests.contract.revoking import fleet_of, read
+from tests.testkit.doubles.fakes import ManualClock, ProviderControl, SeededEntropy, controlled, settle
+
+CHECKS = "/v1/operator/checks"
+METRICS = "/v1/agent/metrics?format=prometheus"
+REFUSED = ProviderRefused("permission denied")
+DOWN = PeerStatus(connected=False, voter=True, last_contact=1.0, steady_for=600.0, last_index=0, last_term=0)
+
+
+class Site:
+    """Three servers, of which n1 leads."""
+
+    def __init__(self, fleet, provider):
+        self.fleet = fleet
+        self.world = fleet.world
+        self.provider = provider
+        address = "{}:{}".format(*self.world.server.addresses[0])
+        self.environ = {"CONSUL_HTTP_ADDR": address, "CONSUL_HTTP_TOKEN": MASTER}
+
+    async def run(self, words, token=MASTER):
+        with redirect_stdout(io.StringIO()) as printed:
+            code = await asyncio.to_thread(main, words.split(), self.environ | {"CONSUL_HTTP_TOKEN": token})
+        return code, printed.getvalue()
+
+    async def checks(self, query="", token=MASTER):
+        return read(await get(self.world, CHECKS + query, token))
+
+    async def of_route(self):
+        return severities((await self.checks())["Findings"])
+
+    async def of_command(self, words):
+        _, printed = await self.run(f"{words} -format=json")
+        return severities(json.loads("{" + printed.partition("{\n")[2])["Checks"])
+
+    async def of_metric(self, token=MASTER):
+        text = (await get(self.world, METRICS, token)).text
+        series = re.findall(r'^caserver_findings\{code="(\w+)",severity="(\w+)"', text, re.MULTILINE)
+        return severities({"Code": code, "Severity": severity} for code, severity in series)
+
+    async def agreed(self):
+        """Return the severity of each code, on which all signals must agree. `doctor` is last, because it makes trials."""
+        found = await self.of_route()
+        assert await self.of_metric() == found
+        for words in ("status", "doctor -wait=0s", "connect ca doctor -wait=0s"):
+            assert await self.of_command(words) == found, words
+        return found
+
+
+def severities(checks):
+    usual = {"", "NotForProduction", "NotChecked"}
+    return {check["Code"]: check["Severity"] for check in checks if check["Code"] not in usual}
+
+
+@asynccontextmanager
+async def site_of(node="n1", **options):
+    clock = ManualClock(local_time().replace(microsecond=0))  # commands compare it with their own
+    provider = ProviderControl()
+    providers = {"consul": controlled(BuiltinFactory(clock, SeededEntropy(), InlineWorkers()), provider)}
+    validity = clock.now() - timedelta(days=1), clock.now() + timedelta(days=900)
+    parts = {"clock": clock, "certificate": validity, "providers": providers}
+    async with fleet_of(dev=False, node=node, **parts, **options) as fleet:
+        yield Site(fleet, provider)
+
+
+@pytest_asyncio.fixture(params=["n1", "n2"])
+async def site(request):
+    async with site_of(request.param) as found:
+        yield found
+
+
+async def test_a_healthy_cluster_has_signed_a_trial_leaf(site):
+    assert await site.agreed() == {}
+
+    assert "n1 has signed a trial leaf; n2, n3 could take over" in (await site.run("doctor"))[1]
+    assert "trial leaf" not in (await site.run("connect ca doctor"))[1]
+    assert "sign_leaves" in site.provider.calls
+
+
+@pytest.mark.parametrize(
+    ("member", "code"), [("sign_leaves", "SigningFails"), ("check_credentials", "CannotSignAsLeader")]
+)
+async def test_failed_trials_are_pending_and_then_a_failure_until_one_succeeds(site, member, code):
+    await site.world.clock.advance(2)
+    site.provider.failures[member] = REFUSED
+    assert await site.of_command("doctor -wait=0s") == {code: "pending"}
+    assert await site.agreed() == {code: "pending"}
+    assert (await site.checks())["Verdict"] == "unknown"
+    assert "Degraded" not in read(await get(site.world, "/v1/operator/autopilot/health"))
+
+    await site.world.clock.advance(GRACE)
+
+    assert await site.agreed() == {code: "failure"}
+    results = [found["Result"] for found in (await site.checks())["Findings"] if found["Code"] == code]
+    assert sorted(re.findall(r"\bn\d\b", " ".join(results))) == (["n1"] if code == "SigningFails" else ["n2", "n3"])
+    assert "has signed" not in (await site.run("doctor"))[1]
+    assert code in (await get(site.world, "/v1/operator/autopilot/health")).text  # for commands of older releases
+    assert read(await get(site.world, "/v1/status/ready"))["Degraded"] == []
+    site.provider.failures.clear()
+    await site.world.clock.advance(3)
+    assert await site.agreed() == {}
+
+
+@pytest.mark.parametrize(
+    ("changes", "found"),
+    [
+        ({}, {"ServerUnreachable": "pending"}),
+        ({"last_contact": GRACE}, {"ServerUnreachable": "failure"}),
+        ({"last_contact": None, "steady_for": 2.0}, {"ServerUnreachable": "pending"}),
+        ({"last_contact": None}, {"ServerUnreachable": "failure"}),
+        ({"connected": True}, {"ServerBehind": "pending"}),
+        ({"connected": True, "last_contact": GRACE}, {"ServerUnreachable": "failure"}),
+        ({"connected": True, "last_contact": 0.0, "voter": False, "steady_for": 2.0}, {"NotAVoter": "pending"}),
+        ({"connected": True, "last_contact": 0.0, "voter": False}, {"NotAVoter": "failure"}),
+    ],
+)
+async def test_a_server_fails_only_if_its_fault_outlasts_a_restart(site, changes, found):
+    site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, **changes)
+
+    assert await site.agreed() == found
+    assert (await site.run("doctor -wait=0s"))[0] == 1  # a script must not stop the next server
+
+
+@pytest.mark.parametrize(
+    ("outcome", "severity", "pauses"), [(None, None, 1), (GRACE, "failure", 1), (1.0, "pending", 3)]
+)
+async def test_doctor_waits_for_the_outcome_of_a_pending_fault(outcome, severity, pauses):
+    async with site_of() as site:
+        raft = site.world.rafts["n1"]
+        raft.unhealthy["n3"] = DOWN
+        paused = []
+
+        def pause(seconds):
+            paused.append(seconds)
+            raft.unhealthy = {"n3": replace(DOWN, last_contact=outcome)} if outcome else {}
+
+        api = API(Parsed({}, ()), site.environ)
+        _, judgement = await asyncio.to_thread(lambda: await_outcome(api, Checkup(api), 3, pause, lambda: sum(paused)))
+
+    assert {check.code: check.severity for check in judgement.findings}.get("ServerUnreachable") == severity
+    assert len(paused) == pauses
+
+
+@pytest.mark.parametrize("value", ["soon", "-1s", "2h"])
+def test_a_wrong_wait_is_refused(capsys, value):
+    assert main(["doctor", f"-wait={value}"], {}) == 1
+    assert f'"{value}" for -wait: use a duration' in capsys.readouterr().err
+
+
+async def test_a_server_without_a_leader_answers(site):
+    site.world.log.step_down()
+    await settle()
+    assert await site.agreed() == {"NoLeader": "pending"}
+
+    await site.world.clock.advance(ELECTION_GRACE)
+
+    assert await site.agreed() == {"NoLeader": "failure"}
+    assert [part["Reason"] for part in (await site.checks())["NotChecked"]] == ["no leader is known"]
+    assert 'code="NotChecked"' in (await get(site.world, METRICS)).text
+
+
+async def test_a_rotation_without_cross_signing_has_one_verdict(site):
+    await site.world.clock.advance(100)
+    agent = await site.fleet.agent("web-1")
+    await put(site.world, "/v1/connect/ca/rotate?without-cross-signing")
+    assert (await site.agreed())["FormerRootsUnreached"] == "failure"
+
+    await agent.follow()
+
+    assert await site.agreed() == {"ChainsDoubtful": "warning"}
+
+
+async def test_a_failing_reload_is_a_failure_until_its_repair(site):
+    await site.world.clock.advance(100)
+    agent = await site.fleet.agent("web-1")
+    assert await site.agreed() == {}
+
+    await agent.report(Obstacle="CommandFailed")
+    assert (await site.agreed())["HolderFails"] == "failure"
+
+    await agent.report()
+    assert await site.agreed() == {}
+
+
+async def test_every_signal_learns_of_a_holder_that_would_block_a_revocation(site):
+    await site.world.clock.advance(100)
+    assert await site.agreed() == {}
+
+    await site.run("cert web")
+    await site.world.clock.advance(100)
+
+    assert await site.agreed() == {"RevocationBlocked": "warning"}
+
+
+async def test_status_needs_three_requests_and_no_census(site):
+    await site.world.clock.advance(100)
+    await site.fleet.agent("web-1")
+    await site.checks()
+    node = site.world.node
+    censuses = node.surveyor.taken
+    node.requests.clear()
+
+    await site.run("status")
+
+    assert node.requests.total() == 3
+    assert node.surveyor.taken == censuses
+
+
+async def test_a_token_sees_only_what_it_may_read(site):
+    await site.fleet.agent("web-1")
+    token = await secret_of(site.world, 'operator = "read"')
+
+    found = await site.checks("?details", token)
+
+    assert (found["Verdict"], found["Details"]["Hosts"]) == ("unknown", {})
+    assert found["NotChecked"] == [{"Subject": "the hosts", "Reason": "the token lacks acl:read"}]
+    assert "backups" in str(found["Findings"])
+    assert "writes no automatic backups" not in str(found)
+    assert "the hosts: the token lacks acl:read" in (await site.run("doctor", token))[1]
+    assert (await site.checks("?details"))["Details"]["Hosts"]["Joined"] == 1
+
+
+async def test_the_token_of_prometheus_gets_all_codes(site):
+    site.world.rafts["n1"].unhealthy["n3"] = DOWN
+    token = await secret_of(site.world, 'agent_prefix "" { policy = "read" }')
+
+    assert await site.of_metric(token) == {"ServerUnreachable": "pending"}
+
+
+async def test_a_server_that_does_not_tell_its_trials_is_not_counted_as_able(site):
+    del site.world.hop.servers["n3"]
+
+    _, printed = await site.run("doctor")
+
+    assert "not checked on n3: it did not answer" in printed
+    assert "could take over" not in printed
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+async def test_before_the_end_of_an_upgrade_every_server_shows_a_lasting_failure(node):
+    async with site_of(node, releases=dict.fromkeys(("n1", "n2", "n3"), Release(release(), 4))) as site:
+        assert site.world.log.state.level == 4
+        assert await site.of_route() == {}
+        site.provider.failures["sign_leaves"] = REFUSED
+
+        await site.world.clock.advance(300)
+
+        assert await site.of_route() == {"SigningFails": "failure"}
+        assert await site.of_metric() == ({"SigningFails": "failure"} if node == "n1" else {})
