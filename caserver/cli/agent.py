@@ -295,6 +295,11 @@ def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
     lines += [f"Now in force: {', '.join(found['Changed'])}"] if found["Changed"] else []
     lines += [f"Not in force: {kept['Setting']}; {kept['Remedy']}" for kept in found["Kept"]]
     show(parsed, found, lambda _: "\n".join(lines))
+    if any(kept["Setting"] == "cluster_secret" for kept in found["Kept"]):
+        raise CommandFailed(
+            "Do not restart this server: it has not opened the secret of its next start. Repair the cause, and reload again. "
+            "If the sealing key has changed or is gone, run `caserver secret seal` on the server"
+        )
 
 
 def _version(parsed: Parsed, _: Mapping[str, str]) -> None:
@@ -334,7 +339,8 @@ COMMANDS = (
     Command(
         words="reload",
         description="Reload the configuration and TLS files of a running server. SIGHUP does the same. The output names the changed "
-        "settings and those that need a restart. If anything has a fault, nothing changes.",
+        "settings and those that need a restart. If anything has a fault, nothing changes. The command also fails if the "
+        "server has not opened its sealed secret; the other settings are then in force.",
         flags=api_flags(_FORMAT),
         run=_reload,
     ),

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.flags import CommandFailed
 from caserver.cli.init_texts import CA, ENV, TOKEN
-from caserver.cli.secret_files import Folder, SecretFile, cluster_keys, id_of, new_opener
+from caserver.cli.secret_files import Folder, SecretFile, cluster_keys, id_of, new_opener, unopened
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig
@@ -61,7 +61,7 @@ def _checks(api: API, folder: Folder) -> list[Check]:
     if foreign := next(_foreign_settings(folder), None):
         return [_unchecked(f"another user can change the commands in {foreign}", "correct its owner and mode")]
     opener = new_opener()
-    problems = [problem for file in folder.servers for problem in _unopened(opener, folder, file)]
+    problems = [problem for file in folder.servers for problem in _opening_problems(opener, folder, file)]
     needed: Collection[str] = ()
     try:
         needed = cluster_keys(api).needed
@@ -71,7 +71,7 @@ def _checks(api: API, folder: Folder) -> list[Check]:
     problems += _misfits(folder, needed)
     fine = Check(FOLDER, f"the secret in {folder.directory} opens, and fits the cluster")
     checks = [min(problems, key=lambda problem: problem.is_warning, default=fine)]
-    former = next(_unopened(opener, folder, folder.former), None) if folder.former.path.exists() else None
+    former = next(_opening_problems(opener, folder, folder.former), None) if folder.former.path.exists() else None
     if former and not (former.is_warning and problems):
         checks.append(former._replace(name=OLD_BACKUPS))
     return checks
@@ -86,13 +86,13 @@ def _foreign_settings(folder: Folder) -> Iterator[Path]:
                 yield source
 
 
-def _unopened(opener: Opener, folder: Folder, file: SecretFile) -> Iterator[Check]:
+def _opening_problems(opener: Opener, folder: Folder, file: SecretFile) -> Iterator[Check]:
     for line in file.lines(may_be_empty=True):
         result = opener.open(line, file.sealing)
         if isinstance(result, Secret):
             continue
         if result.is_dead:
-            problem = f"key {id_of(line) or 'without an ID'} in {file.path} does not open, so it restores no backup"
+            problem = f"{unopened(line, file.path)}, so it restores no backup"
             yield Check(FOLDER, _one_line(f"{problem}: {result.reason}"), folder.remedy(file))
         else:
             yield _unchecked(f"the key service of {file.path} does not work from here: {result.reason}", _NO_SERVICE)

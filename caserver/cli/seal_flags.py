@@ -41,10 +41,13 @@ def sealing_of(parsed: Parsed) -> Sealing | None:
     from caserver.server.config.seal_settings import CHECK_INTERVAL, TIMEOUT  # noqa: PLC0415 - only sealing needs them
     from caserver.server.keys.sealed_secret.sealing import Sealing  # noqa: PLC0415
 
-    return Sealing(_command(parsed, "seal-with"), _command(parsed, "open-with"), TIMEOUT, CHECK_INTERVAL)
+    return Sealing(command_in(parsed, "seal-with"), command_in(parsed, "open-with"), TIMEOUT, CHECK_INTERVAL)
 
 
-def _command(parsed: Parsed, name: str) -> tuple[str, ...]:
+def command_in(
+    parsed: Parsed, name: str, remedy: str = "give both -seal-with and -open-with, or neither"
+) -> tuple[str, ...]:
+    """Return the words of the command in a flag; UsageError."""
     from caserver.server.config.seal_settings import command_of  # noqa: PLC0415 - as above
 
     try:
@@ -52,7 +55,7 @@ def _command(parsed: Parsed, name: str) -> tuple[str, ...]:
     except Misread as exc:
         raise UsageError(f"-{name}: {exc}") from None
     if not words:  # an unset variable must not store the secret plain
-        raise UsageError(f"-{name} has no command; give both -seal-with and -open-with, or neither")
+        raise UsageError(f"-{name} has no command; {remedy}")
     return words
 
 

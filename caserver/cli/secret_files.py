@@ -74,6 +74,12 @@ def id_of(line: Secret) -> str:
         return ""
 
 
+def unopened(line: Secret, source: object) -> str:
+    """Return the statement that a line does not open."""
+    key = id_of(line)
+    return f"key {key} in {source} does not open" if key else f"a line in {source} does not open"
+
+
 def new_opener() -> Opener:
     """Return an opener, which says of each line whether it opens, is dead, or cannot be checked."""
     from caserver.server.keys.sealed_secret.opener import Opener  # noqa: PLC0415 - as above
@@ -101,6 +107,19 @@ def to_stored(lines: Iterable[Secret], sealing: Sealing | None, source: object) 
 
     with _naming(source):
         return sealed(lines, sealing)
+
+
+def with_former(
+    secrets: Iterable[Secret], kept: Iterable[Secret], sealing: Sealing | None, source: object
+) -> tuple[Secret, ...]:
+    """Return the lines of former.secrets: ``secrets``, and then each line of ``kept`` with another key; CommandFailed.
+
+    No kept line is opened, so a dead or damaged one stops nothing, and is not lost.
+    """
+    lines: dict[str | Secret, Secret] = {}
+    for line in (*secrets, *kept):
+        lines.setdefault(id_of(line) or line, line)
+    return tuple(to_stored([line], sealing, source)[0] if id_of(line) else line for line in lines.values())
 
 
 @dataclass(slots=True)
@@ -174,6 +193,8 @@ class Folder:
 
     def remedy(self, file: SecretFile) -> str:
         """Return how to repair one of the files."""
+        if file is self.next:
+            return f"delete the file if no server has that key; otherwise {import_remedy(self.directory)}"
         if file is not self.former:
             return import_remedy(self.directory)
         flag = f"-dir={shlex.quote(str(self.directory))}"

@@ -69,9 +69,9 @@ def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
         _store(folder, secrets, held)
     except OSError as exc:
         raise CommandFailed(f"Cannot import the secret: {exc}; correct that, and run this again") from exc
-    narrate(parsed, f"The secret in {folder.directory} opens, and fits the cluster.\n{NEW_COPY}")
     for key in secrets.dead:
         complain(f"Warning: key {key} in {folder.former.path} does not open; {folder.remedy(folder.former)}")
+    narrate(parsed, f"The secret in {folder.directory} opens, and fits the cluster.\n{NEW_COPY}")
     former = [key for key in secrets.plain if key not in held]
     conclude(parsed, {"Keys": held, "FormerKeys": former, "UnopenedKeys": list(secrets.dead)})
 

@@ -118,7 +118,7 @@ class Reloading:
                 _log.warning(f"{each.setting}: changed, but not applied: {each.remedy}")
             if unopened:
                 _log.warning("the next start could not open the secret", reason=unopened)
-                remedy = f"the server goes on, but its next start could not open the secret: {unopened}"
+                remedy = f"the server goes on, but {unopened}"
                 found = replace(found, kept=(*found.kept, KeptSetting("cluster_secret", remedy)))
             self.config, self.endpoints = config, endpoints
             if secrets is not None:

@@ -10,7 +10,9 @@ import asyncio
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import structlog
 from msgspec.structs import replace
@@ -22,6 +24,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import SECRET_FILE
+from caserver.server.keys.sealed_secret import rescue
 from caserver.server.keys.sealed_secret.lines import is_sealed, key_id
 from caserver.server.keys.sealed_secret.sealing import BLOCK, SealFailed, fingerprint, opened
 from caserver.server.keys.sealed_secret.verdicts import verdict
@@ -31,6 +34,7 @@ CHECK_RETRY = (10.0, 120.0)  # the same after a failed check
 _KILLED_WITHIN = 2.0  # seconds
 _ORIGINAL, _COPY = Path("/etc/caserver/cluster_secret"), Path("/run/caserver-secret/cluster_secret")
 
+_T = TypeVar("_T")
 _log = structlog.get_logger("caserver.agent")
 
 
@@ -90,21 +94,38 @@ class SealedSecret:
                 _log.error("the changed settings are not used", faults=exc.detail.splitlines())
 
     async def at_reload(self, current: AgentConfig) -> tuple[AgentConfig, str]:
-        """Read the settings; return them with plain secrets, and why the next start would fail, if so. InvalidConfig.
+        """Read the settings; return them with plain secrets, and why the next start may fail, if so. InvalidConfig.
 
         While the key service is down, all settings can change but the secrets: the server has opened those already.
         """
         async with self._one_at_a_time:
             try:
                 fresh = await self._fresh()
+                await self._rescue(fresh, current.cluster_secrets)
                 try:
-                    return replace(fresh, cluster_secrets=await self._open(fresh, current.cluster_secrets)), ""
+                    secrets = await self._open(fresh, current.cluster_secrets)
                 except SealFailed as exc:
                     if [*map(key_id, fresh.cluster_secrets)] != [*map(key_id, current.cluster_secrets)]:
                         raise InvalidConfig(f"cluster_secret: {exc}") from exc
-                    return replace(fresh, cluster_secrets=current.cluster_secrets), str(exc)
+                    doubt = f"its next start could not open the secret: {exc}"
+                    return replace(fresh, cluster_secrets=current.cluster_secrets), doubt
+                doubt = self._untried and f"it has not tried the secret of its next start: {self._untried}"
+                return replace(fresh, cluster_secrets=secrets), doubt
             finally:
                 self._rescheduled.set()
+
+    async def _rescue(self, fresh: AgentConfig, in_use: tuple[Secret, ...]) -> None:
+        """Seal the secrets in force with the commands in ``fresh``, if `secret seal` has asked for that."""
+        if fresh.sealing is None:
+            return
+        try:
+            answer = await self._run(partial(rescue.answer, in_use, fresh.sealing))
+        except OSError as exc:
+            answer = rescue.Answer(fault=str(exc))
+        if answer and answer.fault:
+            _log.error("the secret in memory could not be sealed anew", reason=answer.fault)
+        elif answer:
+            _log.warning("the secret in memory was sealed anew on request", keys=", ".join(map(key_id, in_use)))
 
     async def watch(self, current: Callable[[], AgentConfig]) -> None:
         """Check the files and the open command from time to time, until cancelled. ``current`` has the settings in force."""
@@ -165,7 +186,7 @@ class SealedSecret:
         if self._copied:
             await self._compare(*self._copied)
         try:
-            secrets = await self._run(config)
+            secrets = await self._run(partial(opened, lines, sealing))
         except SealFailed as exc:
             self._fault = exc.cause
             self._tell(verdict(fingerprint(lines, sealing), str(exc)))
@@ -182,14 +203,14 @@ class SealedSecret:
             self._stamps = stamps
         self._untried = f"{original} has changed; run `systemctl reload caserver`" * (stamps != self._stamps)
 
-    async def _run(self, config: AgentConfig) -> tuple[Secret, ...]:
+    async def _run(self, commands: Callable[[Callable[[], bool]], _T]) -> _T:
         cancelled = asyncio.Event()
-        run = asyncio.ensure_future(self._threads.run(opened, config.cluster_secrets, config.sealing, cancelled.is_set))
+        run = asyncio.ensure_future(self._threads.run(commands, cancelled.is_set))
         try:
             return await shielded(run)
         except asyncio.CancelledError:  # the command must not outlive the server
             cancelled.set()
-            with suppress(SealFailed):
+            with suppress(SealFailed, OSError):
                 await wait_at_most(self._clock, _KILLED_WITHIN, run)
             raise
 

@@ -28,7 +28,7 @@ File                  Object                  Holder                What the hol
 ..                    ``ConfigurationSeals``  settings              the same for an operator's key; read provider tokens
 ``sealed_values``     ``Verifier``            migration             learn whether a value opens
 ..                    ``SnapshotKeys``        backups               the same; make and check the seal of a snapshot
-..                    ``Resealer``            authority             seal a value again with the current secret
+..                    ``Resealer``            authority, init       seal a value again with the current secret
 ..                    ``SecretComparer``      audit trail           learn whether two secrets are equal
 ``token_key``         ``TokenKey``            access control        hash the secret of a token
 ``bootstrap_secret``  ``BootstrapSecret``     access control        show and check the secret of the next bootstrap

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 from structlog.testing import capture_logs
 
+from caserver.cli import main
 from caserver.cli.seal_unit import opening_fault
 from caserver.cli.secret_files import SecretFile
 from caserver.common.environment import InlineWorkers, SystemClock
@@ -21,8 +22,8 @@ from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.sealed_secret import SealedSecret
 from tests.testkit.doubles.fakes import ManualClock, settle
-from tests.testkit.doubles.key_service import DOWN, HANGS
-from tests.testkit.judges.leaks import leaks
+from tests.testkit.doubles.key_service import DOWN, HANGS, KeyService
+from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import Cluster, keygen, run_cli, wait_for
 
 PLAIN = keygen()
@@ -258,7 +259,8 @@ async def test_a_server_with_a_copy_reports_a_changed_original_until_it_gets_tha
 
         change(original)
         await server.clock.advance(INTERVAL)
-        await server.reloading.reload()  # by the API, which renews no copy
+        found = await server.reloading.reload()  # by the API, which renews no copy
+        assert f"{original} has changed" in found.kept[0].remedy
         assert f"{original} has changed" in dict(server.sealed.problems())["SecretNotOpened"]
 
         server.file.write([PLAIN])
@@ -295,3 +297,36 @@ async def test_the_checks_begin_when_a_reload_brings_the_commands(server, servic
         await server.clock.advance(INTERVAL)
 
         assert server.codes == ["SecretNotOpened"]
+
+
+async def test_a_server_seals_the_secret_in_its_memory_but_only_on_request(server, tmp_path, capsys):
+    new = KeyService(tmp_path / "new")
+    seal = ["secret", "seal", "-no-reload", f"-config-file={server.settings}"]
+    server.data_dir.mkdir()
+    async with server.running():
+        server.settings.write_text(server.base + new.block())
+        await server.reloading.reload()
+        assert (server.codes, "seal" in new.calls) == (["SecretNotOpened"], False)
+
+        assert main(seal, {}) == 1
+        assert "Reload the server, and run this again" in capsys.readouterr().err
+        new.before("seal", f"rm seal.sh; {DOWN}")
+        await server.reloading.reload()
+        assert main(seal, {}) == 1
+        assert "connection refused" in capsys.readouterr().err
+        await server.reloading.reload()
+        assert not leaks(files_in(tmp_path), PLAIN)
+        assert main(seal, {}) == 0
+
+        await server.reloading.reload()
+        assert (server.codes, list(server.data_dir.iterdir())) == ([], [])
+        assert SecretFile(server.file.path, new.sealing()).read() == [PLAIN]
+
+
+def test_no_server_is_asked_while_the_commands_fail(server, service):
+    server.data_dir.mkdir()
+    service.before("open", DOWN)
+
+    assert main(["secret", "seal", "-no-reload", f"-config-file={server.settings}"], {}) == 1
+
+    assert list(server.data_dir.iterdir()) == []

@@ -53,9 +53,11 @@ def opened(
     return tuple(_open(each, sealing, is_cancelled) if is_sealed(each) else each for each in lines)
 
 
-def sealed(lines: Iterable[Secret], sealing: Sealing | None) -> tuple[Secret, ...]:
+def sealed(
+    lines: Iterable[Secret], sealing: Sealing | None, is_cancelled: Callable[[], bool] = bool
+) -> tuple[Secret, ...]:
     """Return the lines to store; SealFailed. With commands, each plain line is sealed, and proven to open again."""
-    return tuple(each if sealing is None or is_sealed(each) else _seal(each, sealing) for each in lines)
+    return tuple(line if sealing is None or is_sealed(line) else _seal(line, sealing, is_cancelled) for line in lines)
 
 
 def fingerprint(lines: Iterable[Secret], sealing: Sealing) -> str:
@@ -87,12 +89,14 @@ def _open(line: Secret, sealing: Sealing | None, is_cancelled: Callable[[], bool
     return secret
 
 
-def _seal(secret: Secret, sealing: Sealing) -> Secret:
-    output = _run("seal_with", sealing.seal_with, secret.reveal().encode(), sealing, key=key_id(secret))
+def _seal(secret: Secret, sealing: Sealing, is_cancelled: Callable[[], bool]) -> Secret:
+    output = _run(
+        "seal_with", sealing.seal_with, secret.reveal().encode(), sealing, key=key_id(secret), is_cancelled=is_cancelled
+    )
     if _shows(output, secret):
         raise SealFailed("seal_with printed the secret itself, or only encoded it; give a command that encrypts")
     line = sealed_line(secret, output)
-    _open(line, sealing, bool)
+    _open(line, sealing, is_cancelled)
     return line
 
 
