@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import ipaddress
 import json
 import os
@@ -17,30 +16,35 @@ from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.init_kubernetes import MANIFEST, manifest
 from caserver.cli.init_report import conclude_files, report_servers
+from caserver.cli.init_restore import (
+    FORMER_FLAG,
+    SECRET_FLAG,
+    UNWRITTEN,
+    Origin,
+    keyring_of,
+    lost_cluster,
+    restored_files,
+)
 from caserver.cli.init_texts import AGENT, CA, CONNECT, ENV, FOLLOW, JOIN, TOKEN
 from caserver.cli.output import complain, listed_faults, warn_of_even_servers
 from caserver.cli.results import HERE, SETUP_FORMAT, narrate, next_command
 from caserver.cli.seal_flags import SEAL_FLAGS, sealing_of, settings_text
-from caserver.cli.secret_files import SecretFile, key_ids, text_of, to_plain, to_stored
+from caserver.cli.secret_files import import_remedy, key_ids, new_opener, text_of, to_stored
 from caserver.cli.streams import OutputFailed
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
-from caserver.common.text.times import format_time
-from caserver.errors import InvalidArchive, InvalidConfig
+from caserver.errors import InvalidConfig
 from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
-from caserver.server.raft.storage.file_names import FIRST_STATE
 
 if TYPE_CHECKING:
     from caserver.server.config.agent_config import AgentConfig
     from caserver.server.config.servers import Peer
-    from caserver.server.keys.keyring import Keyring
     from caserver.server.keys.sealed_secret.sealing import Sealing
-    from caserver.server.node.snapshot_checks import Verified
 
 _SETTINGS = (
     Flag(
@@ -91,14 +95,6 @@ _NEW_CA = (
         kind=Kind.WORD,  # as exact as the setting, because the name is for ever
     ),
 )
-_SECRET_FILE = Flag(
-    "secret-file",
-    "File with the secret of the lost cluster.",
-    placeholder="path",
-    key="cluster_secret_file",
-    kind=Kind.READ,
-)
-_UNWRITTEN = "Nothing was written"
 _RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path", kind=Kind.READ)
 # Leaves per second. With the default of 50, a revocation of 10,000 hosts takes four minutes; with more, it overloads small servers.
 _SIGNING_LIMIT = 300
@@ -183,7 +179,7 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | 
         text = re.sub(
             r"(?m)^.*the secret is sealed.*$", "-secret-file: it is sealed; give -seal-with and -open-with", text
         )
-        for each in (*_SETTINGS, _SECRET_FILE):
+        for each in (*_SETTINGS, SECRET_FLAG):
             text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
         raise CommandFailed(listed_faults("Nothing was written:", InvalidConfig(text)))
     return replace(config, sealing=sealing)
@@ -216,7 +212,7 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
     tokens = token and f'\n  tokens {{ initial_management_sha256 = "{token_sha256(Secret(token)).hex()}" }}'
     ca_config = {} if others else config.connect.ca_config  # a running cluster has its own, maybe with secrets
     settings = "\n".join(f"    {key:16} = {json.dumps(value)}" for key, value in ca_config.items())
-    secrets = text_of(to_stored(config.cluster_secrets, config.sealing, _UNWRITTEN))
+    secrets = text_of(to_stored(config.cluster_secrets, config.sealing, UNWRITTEN))
     for name, peer in config.peers.items():
         listen = _listen(peer.address, names)
         files[f"{name}/agent.hcl"] = AGENT.format(
@@ -236,12 +232,6 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
     return files
 
 
-def _keyring(config: AgentConfig) -> Keyring:
-    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - as above
-
-    return Keyring([decode_secret(each.reveal()) for each in config.cluster_secrets])
-
-
 def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     """Return the texts of all files of a new cluster, by their paths in ``out``."""
     from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
@@ -253,7 +243,11 @@ def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     lines += [f"export CASERVER_HTTP_SERVERS={shlex.quote(','.join(urls))}"]
     lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
     lines += [FOLLOW.format(ca=CA, token=TOKEN)]
-    return files | {CA: "".join(HttpsCA(_keyring(config)).pems), TOKEN: f"{token}\n", ENV: "\n".join(lines)}
+    return files | {
+        CA: "".join(HttpsCA(keyring_of(config.cluster_secrets)).pems),
+        TOKEN: f"{token}\n",
+        ENV: "\n".join(lines),
+    }
 
 
 def _write(out: Path, files: Mapping[str, str | bytes]) -> list[Path]:
@@ -300,6 +294,18 @@ def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str
     return source, config
 
 
+def _require_opening(config: AgentConfig, source: str, remedy: str) -> None:
+    """Refuse to copy a dead secret, with which the new server would never start."""
+    opener = new_opener()
+    for line in config.cluster_secrets:
+        result = opener.open(line, config.sealing)
+        if isinstance(result, Secret):
+            continue
+        if result.is_dead:
+            raise CommandFailed(f"{UNWRITTEN}: the secret of {source} does not open: {result.reason}\nFirst {remedy}")
+        complain(f"Warning: not checked whether the secret of {source} opens: {result.reason}")
+
+
 def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path) -> None:
     """Write the folders of the servers in ``new``, with the settings of their cluster."""
     from msgspec.structs import replace  # noqa: PLC0415
@@ -313,6 +319,8 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     others = [each for each in present.peers.values() if each.name not in new.peers and each.address not in addresses]
     if not others:
         raise CommandFailed(f"{source} has no other server to join; give the new one its own name and address")
+    remedy = "run `caserver secret seal` on this server" if parsed.texts("config-file") else import_remedy(out)
+    _require_opening(present, source, remedy)
     config = replace(present, peers=new.peers)
     written = _write(Path(os.path.realpath(out)), _folders(config, others=others))
     if len(present.peers) == 1 and not parsed.texts("config-file"):
@@ -334,101 +342,12 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     report_servers(parsed, config, written, [add_peer_command(name, address) for name, address in added.items()])
 
 
-def _lost(parsed: Parsed, sealing: Sealing | None) -> tuple[dict[str, object], Sealing | None]:
-    """Return the settings that a restored cluster takes from the lost one, and its commands unless others are given."""
-    if not parsed.texts("config-file"):
-        path = parsed.text(_SECRET_FILE.name)
-        if sealing is None:
-            return {_SECRET_FILE.key: path}, None
-        try:
-            return {"cluster_secret": SecretFile(Path(path), sealing).read()}, sealing
-        except OSError as exc:
-            raise CommandFailed(f"-{_SECRET_FILE.name}: {exc}") from exc
-    # Only the files count: a variable may name the secret of this machine instead.
-    lost = load(Parsed(), {}, parsed.texts("config-file"), initialized=True)
-    if not lost.cluster_secrets:
-        raise CommandFailed("the configuration names no cluster secret; give -secret-file instead")
-    ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}
-    settings: dict[str, object] = {
-        **{key: port for key, port in ports.items() if port},
-        "datacenter": lost.datacenter,
-        "tls.names": list(lost.tls.names) if lost.tls else [],
-        "cluster_secret": [each.reveal() for each in to_plain(lost.cluster_secrets, lost.sealing, _UNWRITTEN)],
-    }
-    return settings, sealing or lost.sealing
-
-
-def _verified(data: bytes, config: AgentConfig) -> Verified:
-    """Check a backup as the servers will; InvalidArchive."""
-    from caserver.server.keys.sealed_values import SnapshotKeys  # noqa: PLC0415
-    from caserver.server.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
-    from caserver.server.node.snapshot_checks import verify  # noqa: PLC0415
-    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - as above
-
-    if len(data) > ARCHIVE_MAX:
-        raise InvalidArchive(
-            f"it is larger than {ARCHIVE_MAX >> 20} MiB; compress it with gzip if it is a plain tar, or see "
-            "`caserver help consul` if Consul saved it"
-        )
-    seal, keys = read_meta(io.BytesIO(data)).seal, SnapshotKeys(_keyring(config))
-    if not seal:
-        raise InvalidArchive("caserver did not save it; for a snapshot of Consul, see `caserver help consul`")
-    if sealed_key_id(seal) not in keys.key_ids:
-        raise InvalidArchive(
-            f"it is sealed with key {sealed_key_id(seal)}, but the secret has only {', '.join(keys.key_ids)}; "
-            "give the secret that the servers had at the time of the backup"
-        )
-    return verify(data, keys)
-
-
-def _backup(parsed: Parsed, config: AgentConfig) -> tuple[dict[str, bytes], str, dict[str, object]]:
-    """Verify the backup; return its copies by their paths, a description, and the facts for JSON."""
-    from caserver.server.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
-    from caserver.server.node.unpacking import open_snapshot  # noqa: PLC0415
-
-    path = parsed.text("restore")
-    try:
-        with open_snapshot(Path(path)) as file:
-            data = file.read(ARCHIVE_MAX + 1)
-        snapshot = _verified(data, config)
-    except OSError as exc:
-        raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
-    except InvalidArchive as exc:
-        raise CommandFailed(f"-restore={printable(path)}: {exc.detail}") from exc
-    if (mode := snapshot.state.acl.mode) and (mode.default_allow or not mode.enabled):
-        complain(
-            f"Warning: the backup has ACLs {mode}, so any client gets leaves; before you open the port of HTTPS, run "
-            "`caserver acl enable -default-policy=deny`"
-        )
-    if len(config.cluster_secrets) > 1:
-        complain(
-            f"Warning: the servers accept all {len(config.cluster_secrets)} secrets, also a former or stolen one; when "
-            "they run, follow `caserver secret` to drop all but the first"
-        )
-    if _SECRET_FILE.name in parsed.given and "datacenter" not in parsed.given:
-        complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
-    if (root := snapshot.state.active_root) and root.key_name:
-        complain(
-            f"Warning: the CA signs with the key {printable(root.key_name.label)} in an HSM; give each server "
-            "connect { pkcs11 { ... } } and its PIN, as `caserver help hsm` says"
-        )
-    saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else None
-    cluster = f" (cluster ID {snapshot.state.cluster_id})" if snapshot.state.chosen_domain else ""
-    description = (
-        f"The servers begin with the CA {snapshot.state.trust_domain}{cluster}, as saved at {saved or 'an unknown time'}.\n"
-        "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
-        "Hosts keep calling the old addresses: move their DNS names, or see `caserver help restore`.\n"
-    )
-    facts: dict[str, object] = {"Backup": {"TrustDomain": snapshot.state.trust_domain, "SavedAt": saved}}
-    return {f"{name}/data/{FIRST_STATE}": data for name in config.peers}, description, facts
-
-
 def _require_usage(parsed: Parsed) -> None:
     adds, restores = parsed.switch("add"), "restore" in parsed.given
-    sources = bool(parsed.texts("config-file")) + (_SECRET_FILE.name in parsed.given)
+    sources = bool(parsed.texts("config-file")) + (SECRET_FLAG.name in parsed.given)
     if not parsed.text("out") or not parsed.arguments:
         raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
-    of_cluster = (*_SETTINGS, *SEAL_FLAGS, _RESTORE, _SECRET_FILE)
+    of_cluster = (*_SETTINGS, *SEAL_FLAGS, _RESTORE, SECRET_FLAG)
     if adds and (given := [each.name for each in of_cluster if each.name in parsed.given]):
         raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
     if (adds or restores) and (given := [each.name for each in _NEW_CA if each.name in parsed.given]):
@@ -436,6 +355,8 @@ def _require_usage(parsed: Parsed) -> None:
         raise UsageError(f"{source}; remove -{given[0]}. `caserver help providers` says which settings can change")
     if sources and not (adds or restores):
         raise UsageError("-config-file and -config-dir need -add or -restore; -secret-file needs -restore")
+    if FORMER_FLAG.name in parsed.given and not restores:
+        raise UsageError(f"-{FORMER_FLAG.name} needs -restore")
     if restores and sources != 1:
         raise UsageError("-restore needs either -config-dir with the folder of a lost server, or -secret-file")
 
@@ -492,9 +413,12 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     _require_usage(parsed)
     entropy, out, restores = SystemEntropy(), Path(parsed.text("out")), "restore" in parsed.given
     sealing = sealing_of(parsed)
-    defaults, sealing = _lost(parsed, sealing) if restores else ({"cluster_secret": generate_secret(entropy)}, sealing)
-    config = _checked(parsed, defaults, sealing)
-    copies, beginning, facts = _backup(parsed, config) if restores else ({}, "", {})
+    origin = (
+        lost_cluster(parsed, sealing) if restores else Origin({"cluster_secret": generate_secret(entropy)}, sealing)
+    )
+    sealing = origin.sealing
+    config = _checked(parsed, origin.settings, sealing)
+    copies, beginning, facts = restored_files(parsed, config, origin) if restores else ({}, "", {})
     try:
         if parsed.switch("add"):
             _add(parsed, environ, config, out)
@@ -560,7 +484,8 @@ COMMANDS = (
                     Flag("add", "Write folders for a running cluster.", takes=Takes.NOTHING),
                     _RESTORE,
                     *SOURCES[:2],
-                    _SECRET_FILE,
+                    SECRET_FLAG,
+                    FORMER_FLAG,
                 ),
             ),
         ),

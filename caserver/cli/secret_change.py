@@ -22,7 +22,18 @@ from caserver.cli.operator import following, hosts_text, older_roots_text, save_
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
 from caserver.cli.seal_unit import opening_fault, require_started
-from caserver.cli.secret_files import FORMER, NEXT, Folder, SecretFile, key_ids, to_stored
+from caserver.cli.secret_files import (
+    FORMER,
+    NEXT,
+    Folder,
+    SecretFile,
+    import_remedy,
+    key_ids,
+    new_opener,
+    to_stored,
+    unopened,
+    with_former,
+)
 from caserver.cli.streams import flush
 from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
@@ -98,7 +109,8 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
         if fault := _reload(lambda: (read_history(data_dir).held or wanted[:1]) == wanted, timeout, refusal):
             file.replace(lines)  # otherwise the next start would use what the reload has refused
             _reload(lambda: True, timeout)
-            raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}")
+            hint = "\nIf the sealing key has changed or is gone, first run `caserver secret seal`." if sealing else ""
+            raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}{hint}")
     except OSError as exc:
         raise CommandFailed(f"Cannot set the secret: {exc}") from exc
     narrate(parsed, f"{config.node_name} has the keys {', '.join(wanted)}")
@@ -209,12 +221,12 @@ class _Change:
                 "first: caserver operator raft remove-peer -id=NAME"
             )
         self._held = {key for node in nodes for key in node["Keys"]}
+        self._check_files()
         known = {key for file in self._files.servers for key in _keyring(file.read(), file.path).key_ids}
         self._beside = next((key for node in nodes for key in node["Keys"] if key in known), "")
         if not self._beside:
             raise CommandFailed(
-                f"-dir: {self._folder} has no secret of this cluster; give its folder, or copy {places.SECRET} of a "
-                "server over each cluster_secret there"
+                f"-dir: {self._folder} has no secret of this cluster; give its folder, or {import_remedy(self._folder)}"
             )
         if self._methods and not (is_continued or self._parsed.switch("prepare") or self._parsed.switch("force")):
             raise CommandFailed(
@@ -227,6 +239,20 @@ class _Change:
         self._secret = "\n".join(file.read())
         self._key = _keyring([self._secret], file.path).key_ids[0]
 
+    def _check_files(self) -> None:
+        """Refuse a folder that does not open. Former secrets cause only a warning: after a theft, the change is urgent."""
+        opener = new_opener()
+        for file in self._files.files():
+            for line in file.lines(may_be_empty=True):
+                result = opener.open(line, file.sealing)
+                if isinstance(result, Secret):
+                    continue
+                remedy = self._files.remedy(file) if result.is_dead else "make the key service work on this machine"
+                problem = f"{unopened(line, file.path)}: {result.reason}\nTo repair that, {remedy}"
+                if file is not self._files.former:
+                    raise CommandFailed(f"Nothing was changed: {problem}")
+                complain(f"Warning: {problem}")
+
     def _note(self, number: int) -> None:
         """Bring the folder to the end of a round, and trust its CAs of HTTPS from now on."""
         from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
@@ -235,8 +261,8 @@ class _Change:
         every = list(dict.fromkeys(line for _, lines in found for line in lines))
         if number == len(_ROUNDS):
             former = self._files.former
-            kept = former.read(may_be_empty=True) if former.path.exists() else []
-            former.write(list(dict.fromkeys([self._secret, *every, *kept])))
+            kept = former.lines(may_be_empty=True) if former.path.exists() else ()
+            former.replace(with_former(map(Secret, [self._secret, *every]), kept, former.sealing, former.path))
         for file, lines in found:
             file.write(after_round(lines, self._secret, number))
         # A folder may have a secret from before an earlier change, which must not return to the clients.

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from caserver.cli.api import API, api_flags
 from caserver.cli.ca.consent import consent_query
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes, options
+from caserver.cli.folder_check import check_folder
 from caserver.cli.out_files import is_stream, output_file
 from caserver.cli.output import as_json, complain, emit, format_flag, table
 from caserver.cli.results import show_data
@@ -20,6 +21,7 @@ from caserver.cli.waiting import local_time
 from caserver.common.text.text_files import NotAPath
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive
+from caserver.pki.checks import as_documents
 from caserver.server.node.unpacking import BLOCK, META, open_snapshot
 
 if TYPE_CHECKING:
@@ -38,7 +40,8 @@ def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
     target = _file(parsed) if is_named else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
     try:
         with output_file(target, lambda former: _is_same_kind(former, meta)) as file:
-            answer = API(parsed, environ).call("Error saving snapshot", "GET", "/v1/snapshot", into=file)
+            api = API(parsed, environ)
+            answer = api.call("Error saving snapshot", "GET", "/v1/snapshot", into=file)
             size = file.tell()
             file.seek(0)
             meta = read_meta(file)
@@ -47,16 +50,30 @@ def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
     except OSError as exc:
         raise CommandFailed(f"Error writing snapshot file: {exc.filename or target}: {exc.strerror}") from exc
     index = answer.headers.get("X-Consul-Index", "")
+    checks = check_folder(api, environ) if _is_cluster_of_shell(parsed) else []
+    doubt = checks[0] if checks and checks[0].remedy else None  # further checks concern only older backups
+    is_useless = doubt is not None and not doubt.is_warning
     if parsed.text("format") == "json":
-        text = as_json({"File": str(target), "Size": size, "Index": meta.index})
+        facts = {"File": str(target), "Size": size, "Index": meta.index}
+        text = as_json(facts | ({"Checks": as_documents(checks)} if checks else {}))
     elif is_released():
-        text = f"Saved and verified snapshot to index {index}"
+        text = f"{'Saved' if is_useless else 'Saved and verified'} snapshot to index {index}"
     else:
         text = (
-            f"Saved and verified the backup {target} ({ceil(size / 1000)} kB).\n"
+            f"{'Saved' if doubt else 'Saved and verified'} the backup {target} ({ceil(size / 1000)} kB).\n"
             "A restore also needs the cluster secret. Keep a copy of that secret in another place."
         )
     (complain if is_stream(target) else emit)(text)  # standard output may have the snapshot
+    for check in checks:
+        if check.remedy:
+            complain(f"Warning: {check.result}\n{check.remedy[0].upper()}{check.remedy[1:]}")
+    if is_useless and not is_released():
+        raise CommandFailed("Your folder cannot restore this backup. Keep the backup, and repair the folder")
+
+
+def _is_cluster_of_shell(parsed: Parsed) -> bool:
+    """With its own address and token, a command may save another cluster, of which the folder says nothing."""
+    return not (parsed.text("http-addr") and (parsed.text("token") or parsed.text("token-file")))
 
 
 def _is_same_kind(former: bytes, new: Meta) -> bool:
@@ -222,7 +239,8 @@ COMMANDS = (
         "hosts, tokens and policies. It is verified before FILE appears. If ACLs are enabled, the command needs a management "
         "token. A former backup in FILE is overwritten; any other file is renamed to FILE.kept-1.\n\n"
         "Keys in the backup are encrypted with the cluster secret. Keep a copy of that secret in another place: without the "
-        "secret, the backup is useless.",
+        "secret, the backup is useless. In an admin shell, the command checks that the secret in your folder opens and fits "
+        "the cluster. If it does not, the backup is still saved, and `caserver backup` exits with 1.",
         example="caserver backup backup.snap",
         subject=Subject(
             "FILE",

@@ -11,8 +11,13 @@ from caserver.cli import main
 from caserver.cli.api import API
 from caserver.cli.flags import Parsed
 from caserver.cli.folder_check import check_folder
-from caserver.cli.secret_files import SecretFile, key_ids
+from caserver.cli.secret_files import SecretFile, key_ids, to_plain
 from caserver.common.text.fields import Secret
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.keys.sealed_values import SnapshotKeys
+from caserver.server.node.snapshot_checks import verify
+from caserver.server.state.machine.sealing import sealed_values, with_sealed_values
+from tests.releases.samples import BUILTIN
 from tests.testkit.doubles.key_service import DOWN, KeyService
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.judges.leaks import files_in, leaks
@@ -39,7 +44,8 @@ class Shell:
         return SecretFile(self.folder / name, self.service.sealing())
 
     def servers_have(self, *secrets):
-        self.server.answers(json.dumps({"Nodes": [{"Node": "ca1", "Keys": key_ids(map(Secret, secrets), "")}]}))
+        keys = key_ids(map(Secret, secrets), "")
+        self.server.answers(json.dumps({"Nodes": [{"Node": "ca1", "Keys": keys}], "Keys": [{"ID": keys[0]}]}))
 
     def lose_key_of(self, *names):
         for name in names:
@@ -162,3 +168,142 @@ def test_an_outdated_folder_fails_also_without_the_key_service(shell):
     shell.servers_have(keygen())
 
     assert "does not fit" in shell.failures()[0]
+
+
+@pytest.mark.parametrize(
+    ("damage", "codes", "is_verified", "says"),
+    [
+        (lambda _: None, [0, 0], True, ""),
+        (lambda shell: shell.lose_key_of("former.secrets"), [0, 0], True, "former.secrets does not open"),
+        (lambda shell: shell.service.before("open", DOWN), [0, 0], False, "not checked: "),
+        (lambda shell: shell.lose_key_of("ca1/cluster_secret"), [1, 0], False, "caserver secret import"),
+    ],
+    ids=range(4),
+)
+def test_a_backup_is_always_saved_but_verified_only_with_its_secret(shell, capsys, damage, codes, is_verified, says):
+    saved = (BUILTIN[-1].path / "backup.snap").read_bytes()
+    shell.server.computed["/v1/snapshot"] = lambda _: (saved, 200)
+    file = shell.folder.with_name("backup.snap")
+    damage(shell)
+
+    assert shell.run("backup", str(file)) == codes[0]
+    out, err = capsys.readouterr()
+    assert ("verified" in out, says in err, file.read_bytes()) == (is_verified, True, saved)
+
+    assert shell.run("snapshot", "save", str(file)) == codes[1]
+    out, err = capsys.readouterr()
+    assert ("verified" in out, says in err) == (not codes[0], True)
+
+
+def test_no_server_is_added_with_a_dead_secret(shell, capsys):
+    shell.lose_key_of("ca1/cluster_secret", "ca2/cluster_secret")
+
+    assert shell.run("init", "-add", f"-out={shell.folder}", "ca3=127.0.0.3") == 1
+
+    assert ("secret import" in capsys.readouterr().err, (shell.folder / "ca3").exists()) == (True, False)
+
+
+def test_a_server_is_added_without_the_key_service_but_with_a_warning(shell, capsys):
+    shell.service.before("open", DOWN)
+
+    assert shell.run("init", "-add", f"-out={shell.folder}", "ca3=127.0.0.3") == 0
+
+    assert "not checked" in capsys.readouterr().err
+
+
+def test_a_change_of_the_secret_keeps_a_dead_former_secret_and_finishes(shell, tmp_path, capsys):
+    new = keygen()
+    shell.file("next.secret").write([new])
+    shell.lose_key_of("former.secrets")
+    dead = shell.file("former.secrets").lines()[1]
+    (tmp_path / "ssh").symlink_to(shutil.which("true"))
+    shell.environ["PATH"] = str(tmp_path)
+    shell.server.answers_in_turn(shell.server.body)
+    shell.servers_have(new)
+
+    assert shell.run("secret", "change", f"-dir={shell.folder}", "ca1") == 0
+
+    *alive, kept = shell.file("former.secrets").lines()
+    assert (to_plain(alive, shell.service.sealing(), ""), kept) == ((Secret(new), Secret(shell.secret)), dead)
+    assert "former.secrets does not open" in capsys.readouterr().err
+
+
+def test_no_change_of_the_secret_begins_with_a_dead_folder(shell, capsys):
+    shell.lose_key_of("ca2/cluster_secret")
+    before = files_in(shell.folder)
+
+    assert (shell.run("secret", "change", f"-dir={shell.folder}", "ca1"), files_in(shell.folder)) == (1, before)
+    assert "secret import" in capsys.readouterr().err
+
+
+def test_a_folder_moves_to_another_key_also_after_an_interruption(shell, capsys):
+    shell.lose_key_of("ca2/cluster_secret", "former.secrets")  # ca1 has the new key already
+    seal = ("secret", "seal", f"-dir={shell.folder}")
+    assert shell.run(*seal) == 1
+    assert "-old-open-with" in capsys.readouterr().err
+
+    for _ in range(2):
+        assert shell.run(*seal, f"-old-open-with={shell.deleted.commands['open_with']}") == 0
+
+    assert [check.remedy for check in shell.checks()] == [""]
+    assert not leaks(files_in(shell.folder), shell.secret, FORMER)
+
+
+def test_a_plain_copy_is_whole_or_missing_and_replaces_nothing(shell, tmp_path, capsys):
+    safe = tmp_path / "safe"
+    safe.mkdir()
+    unseal = ("secret", "unseal", f"-dir={shell.folder}")
+    before = files_in(shell.folder)
+    assert shell.run(*unseal, f"-out={safe}/first") == 0
+    assert (safe / "first/former.secrets").read_text().split() == [shell.secret, FORMER]
+    assert (safe / "first").stat().st_mode & 0o777 == 0o700
+    copied = files_in(safe)
+
+    assert shell.run(*unseal, f"-out={safe}/first") == 1
+    assert "give a new directory" in capsys.readouterr().err
+    assert [shell.run(*unseal, f"-out={out}") for out in ("", shell.folder / "inside")] == [1, 1]
+    shell.service.before("open", DOWN)
+    assert shell.run(*unseal, f"-out={safe}/second") == 1
+
+    assert (files_in(safe), files_in(shell.folder)) == (copied, before)
+
+
+@pytest.mark.parametrize("sample", BUILTIN, ids=lambda sample: sample.path.name)
+def test_a_backup_with_a_former_secret_is_restored_for_servers_that_never_get_it(shell, tmp_path, capsys, sample):
+    former = shell.file("former.secrets")
+    former.write([shell.secret, sample.secret, FORMER])
+    backup = sample.path / "backup.snap"
+    init = ("init", f"-restore={backup}", f"-config-dir={shell.folder}/ca1", f"-out={tmp_path}/new", "ca1=127.0.0.1")
+    assert shell.run(*init) == 1
+    assert "-former-secrets=" in capsys.readouterr().err
+
+    assert shell.run(*init, f"-former-secrets={former.path}") == 0
+
+    def checked(file, secret):
+        found = verify(file.read_bytes(), SnapshotKeys(Keyring([decode_secret(secret)])))
+        return found.meta.saved_at, with_sealed_values(found.state, dict.fromkeys(sealed_values(found.state), b"x"))
+
+    (copy,) = tmp_path.glob("new/ca1/data/*")
+    assert checked(copy, shell.secret) == checked(backup, sample.secret)
+    assert shell.file("../new/ca1/cluster_secret").read() == [shell.secret]
+    assert shell.file("../new/former.secrets").read() == former.read()
+    assert not leaks(files_in(tmp_path / "new"), *former.read())
+
+
+def test_every_restore_keeps_the_former_secrets_also_those_that_do_not_open(shell, tmp_path, capsys):
+    sample = BUILTIN[-1]
+    shell.file("ca1/cluster_secret").write([sample.secret])
+    shell.lose_key_of("former.secrets")
+    sources = (f"-restore={sample.path}/backup.snap", f"-config-dir={shell.folder}/ca1")
+
+    assert shell.run("init", *sources, f"-out={tmp_path}/new", "ca1=127.0.0.1") == 0
+
+    assert shell.file("../new/former.secrets").lines()[1:] == shell.file("former.secrets").lines()
+    assert "does not open" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("setting", "code"), [("cluster_secret", 1), ("ports", 0)])
+def test_reload_fails_if_the_next_start_would(shell, setting, code):
+    shell.server.answers(json.dumps({"Changed": [], "Kept": [{"Setting": setting, "Remedy": "do this"}]}))
+
+    assert shell.run("reload") == code

@@ -29,7 +29,7 @@ class Scripted:
     body: str = "{}"
     asked: list[Asked] = field(default_factory=list)
     headers: dict[str, str] = field(default_factory=dict)  # of every answer
-    computed: dict[str, Callable[[Asked], tuple[str, int]]] = field(default_factory=dict)  # body and status, by path
+    computed: dict[str, Callable[[Asked], tuple[str | bytes, int]]] = field(default_factory=dict)  # answers by path
 
     @property
     def address(self) -> str:
@@ -58,7 +58,7 @@ def scripted_server(tls: ssl.SSLContext | None = None) -> Iterator[Scripted]:
             script.asked.append(asked := Asked(self.command, self.path, dict(self.headers), body))
             compute = script.computed.get(self.path.partition("?")[0])
             body, status = compute(asked) if compute else script.next_answer()
-            answer = body.encode()
+            answer = body if isinstance(body, bytes) else body.encode()
             self.send_response(status)
             self.send_header("Content-Length", str(len(answer)))
             self.send_header("X-Consul-Index", "7")

@@ -22,7 +22,8 @@ KEYS = "server.keys"
 KEYRING_USERS = {
     "cli.agent": "`keygen` prints a new secret",
     "cli.audit": "verifies trails without a server",
-    "cli.init": "generates the secret of a new cluster, derives its CA of HTTPS, and verifies a backup",
+    "cli.init": "generates the secret of a new cluster, and derives its CA of HTTPS",
+    "cli.init_restore": "verifies a backup, and moves it from a former secret to the present one",
     "cli.install": "checks whose data directory is on the machine",
     "cli.install_wait": "derives the CA of HTTPS, to ask the new servers whether they are ready",
     "cli.recover": "reads and writes the files of a stopped server",
@@ -37,6 +38,7 @@ KEYRING_USERS = {
 # Modules that read the secret from the settings, or name a file that has it.
 SECRET_READERS = {
     "cli.init": "writes it into the folder of each server",
+    "cli.init_restore": "takes it from the folder of a lost server",
     "cli.install": "copies it into /etc/caserver",
     "cli.install_wait": "builds the keyring for that CA",
     "cli.secret_change": "edits the file",
@@ -102,6 +104,7 @@ PLAINTEXT_USERS = {
     "server.keys.sealed_secret.lines:_parts": "the parts of a sealed line",
     "server.keys.sealed_secret.lines:is_sealed": "yes or no",
     "server.keys.sealed_secret.lines:key_id": "the public ID of a cluster secret",
+    "server.keys.sealed_secret.rescue:answer": "sealed lines",
     "server.keys.sealed_secret.sealing:_open": "the cluster secret, as a plain file would have it",
     "server.keys.sealed_secret.sealing:_seal": "a sealed line; the operator's command gets the cluster secret",
     "server.keys.sealed_secret.sealing:_shows": "yes or no",
