@@ -66,17 +66,19 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     assert host.run("systemctl show -p MemorySwapMax --value caserver").strip() == "0"
     pid = host.run(". cluster/admin.env; systemctl show -p MainPID caserver")
 
-    host.run(f"{HIDE}; caserver reload")
+    host.run(HIDE)
+    assert "Do not restart this server" in refusal(host, "caserver reload")
     compare(doctor, refusal(host, doctor))
     host.run(SHOW)
 
-    host.run(f"cp {SECRET} /root/saved; truncate -s 40 {SECRET}; caserver reload")
+    host.run(f"cp {SECRET} /root/saved; truncate -s 40 {SECRET}")
+    assert f"{SECRET} has changed" in refusal(host, "caserver reload")
     assert f"{SECRET} has changed" in refusal(host, doctor)
     host.run(f"cp /root/saved {SECRET}")
 
     typed(host, *blocks(f"{GUIDE}#keep-a-way-to-the-backups")[0], unseal)
     secret = host.path(SECRET).read_text()
-    assert host.path("/media/safe/cluster/ca1/cluster_secret").read_text() == secret
+    assert [file.read_text() for file in host.path("/media/safe").glob("*/ca1/cluster_secret")] == [secret]
     assert re.search("WARN .* SecretNotSealed: ca1", host.run("caserver reload; caserver doctor"))
     host.run(f"caserver secret unseal -dir=cluster; sed -i '/^cluster_secret_seal/,/^}}/d' {AGENT} cluster/*/agent.hcl")
     assert "SecretNot" not in host.run("systemctl reload caserver; caserver reload; caserver doctor")
@@ -96,8 +98,20 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     assert "is as before: the server could not open" in refusal(host, f"echo {new} | caserver secret set -round=1")
     host.run(f"{SHOW}; echo {new} | caserver secret set -round=1")
 
+    key = "transit/keys/caserver"
+    host.run(f"{BAO} write {key}/config deletion_allowed=true; {BAO} delete {key}; {BAO} write -f {key}")
+    (seal,), (take,) = blocks(f"{GUIDE}#if-the-sealing-key-is-lost")
+    host.run(HIDE)
+    assert "could not seal the secret in its memory" in refusal(host, seal)
+    host.run(SHOW)
+    typed(host, seal, take.removeprefix("ssh root@10.0.0.1 "), "caserver backup")
+
     assert host.run("systemctl show -p MainPID caserver") == pid
     host.run("systemctl restart caserver; caserver cert web; journalctl > /var/log/caserver/journal")
     places = ("/etc/caserver", "/run/caserver-secret", "/var/lib/caserver", "/var/log/caserver", "/root/cluster")
     assert leaks(files_in(*map(host.path, places)), secret.strip(), new) == []
-    all_compared("guides/sealed-secret.md")
+    all_compared("guides/sealed-secret.md#start-a-new-cluster")
+    all_compared("guides/sealed-secret.md#seal-a-running-cluster")
+    all_compared("guides/sealed-secret.md#keep-a-way-to-the-backups")
+    all_compared("guides/sealed-secret.md#check")
+    all_compared("guides/sealed-secret.md#the-way-back")

@@ -77,6 +77,11 @@ class Transit:
         """Revoke the token of the script."""
         self.server.ask("POST", "auth/token/revoke", {"token": self.token_file.read_text()})
 
+    def delete_key(self) -> None:
+        """Delete all versions of the key."""
+        self.server.ask("POST", f"transit/keys/{self.key}/config", {"deletion_allowed": True})
+        self.server.ask("DELETE", f"transit/keys/{self.key}")
+
     def opened(self, file: Path) -> list[str]:
         """Return the secrets in a sealed file, without any code of caserver."""
         sealed = [b64decode(each.split(":")[2]).decode().strip() for each in file.read_text().split()]
