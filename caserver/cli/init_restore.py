@@ -77,12 +77,19 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
     lost = load(Parsed(), {}, parsed.texts("config-file"), initialized=True)
     if not lost.cluster_secrets:
         raise CommandFailed("the configuration names no cluster secret; give -secret-file instead")
+    try:
+        secrets = to_plain(lost.cluster_secrets, lost.sealing, UNWRITTEN)
+    except CommandFailed as exc:
+        raise CommandFailed(
+            f"{exc}\nRepair the key service, or give -{SECRET_FLAG.name} with the secret from a plain copy or from the "
+            "disk of a server"
+        ) from exc
     ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}
     settings: dict[str, object] = {
         **{key: port for key, port in ports.items() if port},
         "datacenter": lost.datacenter,
         "tls.names": list(lost.tls.names) if lost.tls else [],
-        "cluster_secret": [secret.reveal() for secret in to_plain(lost.cluster_secrets, lost.sealing, UNWRITTEN)],
+        "cluster_secret": [secret.reveal() for secret in secrets],
     }
     return Origin(settings, sealing or lost.sealing, lost.sealing)
 

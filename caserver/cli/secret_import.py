@@ -101,7 +101,8 @@ COMMANDS = (
         description="Repair a folder whose secret is outdated or does not open. FILE has plain or sealed secrets, from a "
         "server or from a copy of the folder; - is standard input. The folders of the servers get the secret that the "
         "cluster uses, sealed with their own commands. All other secrets stay in former.secrets.",
-        example=f"ssh root@10.0.0.1 cat {places.SECRET} | caserver secret import -dir=cluster -",
+        example="caserver secret import -dir=cluster /media/safe/cluster-2027-01-31/former.secrets\n"
+        f"      $ ssh root@10.0.0.1 cat {places.SECRET} | caserver secret import -dir=cluster -",
         flags=api_flags(
             Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
             format_flag("text", "json"),

@@ -52,6 +52,16 @@ def refusal(host, command):
     return done.stdout
 
 
+def delete_key_and_rescue(host):
+    key = "transit/keys/caserver"
+    host.run(f"{BAO} write {key}/config deletion_allowed=true; {BAO} delete {key}; {BAO} write -f {key}")
+    (seal,), (take,) = blocks(f"{GUIDE}#if-the-sealing-key-is-lost")
+    host.run(HIDE)
+    assert "could not seal the secret in its memory" in refusal(host, seal)
+    host.run(SHOW)
+    typed(host, seal, take.removeprefix("ssh root@10.0.0.1 "), "caserver backup")
+
+
 def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     ((init, install),) = blocks(f"{GUIDE}#start-a-new-cluster")
     on_server, in_folder = blocks(f"{GUIDE}#seal-a-running-cluster")
@@ -98,13 +108,7 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     assert "is as before: the server could not open" in refusal(host, f"echo {new} | caserver secret set -round=1")
     host.run(f"{SHOW}; echo {new} | caserver secret set -round=1")
 
-    key = "transit/keys/caserver"
-    host.run(f"{BAO} write {key}/config deletion_allowed=true; {BAO} delete {key}; {BAO} write -f {key}")
-    (seal,), (take,) = blocks(f"{GUIDE}#if-the-sealing-key-is-lost")
-    host.run(HIDE)
-    assert "could not seal the secret in its memory" in refusal(host, seal)
-    host.run(SHOW)
-    typed(host, seal, take.removeprefix("ssh root@10.0.0.1 "), "caserver backup")
+    delete_key_and_rescue(host)
 
     assert host.run("systemctl show -p MainPID caserver") == pid
     host.run("systemctl restart caserver; caserver cert web; journalctl > /var/log/caserver/journal")

@@ -307,3 +307,27 @@ def test_reload_fails_if_the_next_start_would(shell, setting, code):
     shell.server.answers(json.dumps({"Changed": [], "Kept": [{"Setting": setting, "Remedy": "do this"}]}))
 
     assert shell.run("reload") == code
+
+
+def test_a_plain_copy_restores_an_older_backup_without_the_key_service(shell, tmp_path, capsys):
+    sample = BUILTIN[-1]
+    shell.file("former.secrets").write([sample.secret])
+    copy = tmp_path / "copy"
+    assert shell.run("secret", "unseal", f"-dir={shell.folder}", f"-out={copy}") == 0
+    shell.service.program.unlink()
+    init = ("init", f"-restore={sample.path}/backup.snap", f"-out={tmp_path}/new", "ca1=127.0.0.1")
+    assert shell.run(*init, f"-config-dir={shell.folder}/ca1") == 1
+    assert "give -secret-file" in capsys.readouterr().err
+
+    assert shell.run(*init, f"-secret-file={copy}/ca1/cluster_secret", f"-former-secrets={copy}/former.secrets") == 0
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_plain_folder_imports_a_secret_that_windows_has_saved(shell, tmp_path, encoding):
+    assert shell.run("init", f"-out={tmp_path}/plain", "ca1=127.0.0.1") == 0
+    old = (tmp_path / "plain/ca1/cluster_secret").read_text().strip()
+    (tmp_path / "given").write_text(f" {shell.secret}\r\n\r\n", encoding=encoding)
+
+    assert shell.run("secret", "import", f"-dir={tmp_path}/plain", f"{tmp_path}/given") == 0
+
+    assert (tmp_path / "plain/former.secrets").read_text().split() == [shell.secret, old]
