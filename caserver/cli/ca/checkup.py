@@ -87,7 +87,10 @@ class Checkup:
         try:
             answer = self._api.get(f"Error reading {_CHECKS}", _CHECKS, details="", **({"try": ""} if tries else {}))
         except CommandFailed as exc:
-            return None if status_of(exc) == HTTPStatus.NOT_FOUND else self._refused(exc, self._problems())
+            # The released spelling prints the refusal of the route that it has always asked.
+            if status_of(exc) == HTTPStatus.NOT_FOUND or (status_of(exc) == HTTPStatus.FORBIDDEN and is_released()):
+                return None
+            return self._refused(exc, self._problems())
         details = answer["Details"]
         self.partners = details["Partners"]
         facts.health = details["Health"]
