@@ -64,6 +64,7 @@ _SEALED = "server.state.stored.sealed."
 # Former path -> former name in that module -> present path and name.
 NAMES = {
     "acl.gate": _moved("", _SEALED, "HMAC_KEY_PURPOSE"),
+    "cli.ca.holders": _moved("", "health.holders.", "SETTLE"),
     "api.serving.routing": {"Endpoint": "server.api.serving.routing.PathRoutes"},
     "authority.access.acl_writes": _moved("", "server.authority.writes.", "ROUNDS"),
     "authority.ca_keys": _moved("", _SEALED, "root_key_purpose"),

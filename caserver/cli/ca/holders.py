@@ -18,6 +18,7 @@ from caserver.cli.style import is_released
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
+from caserver.former import keep_names
 from caserver.health.holders import FINISHING_LEVEL, after_failure, level_of, partners_among_unable, vanished_text
 
 NEW_LEAVES = "new leaves"  # what holders wait for after a rotation
@@ -355,3 +356,6 @@ def _paragraphs(holders: Sequence[Report], total: int, title: str, vanished: int
 def _presence(holder: Report) -> str:
     text: str = f"away since {holder['AwaySince']}" if holder.get("AwaySince") else holder.get("Presence") or "-"
     return text + after_failure(holder)
+
+
+keep_names(__name__)
