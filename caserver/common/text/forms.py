@@ -70,6 +70,8 @@ _BARE = re.compile(  # lines of base64 that begin like DER, PEM or JSON
     r"^[ \t\ufeff]*+(?=M[I-J]|LS0t|e[wy])(?:[ \t]*+[A-Za-z0-9+/]{60,}+[ \t]*+\n)*(?:[ \t]*+[A-Za-z0-9+/]*+={0,2}[ \t]*+$)?",
     re.MULTILINE,
 )
+_BARE_START = re.compile(r"^[ \t\ufeff]*+((?:[A-Za-z0-9+/]{4}){4,16})", re.MULTILINE)
+_CHAIN_MARKS = (b"-----BEGIN C", b"-----BEGIN X509 CE", b"-----BEGIN TR", b"-----BEGIN PKCS")
 _WIDE = re.compile(rb"(?:[!-~]\0{1,3}){10}")  # ASCII in UTF-16 or UTF-32
 _INNER_DER = re.compile(  # a certificate or PKCS#7 after text. UTF-8 never has these bytes
     rb"\x30(?:\x80|\x81.|\x82..|\x83...)(?:\x30(?:\x81.|\x82..)(?:\xa0\x03\x02\x01|\x02)|\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02)",
@@ -228,8 +230,21 @@ def sections(text: str) -> list[Section]:
 def ignored(text: str) -> str | None:
     """Return which certificates of a readable text are passed over, and why."""
     with suppress(WrongForm):
-        return pem.ignored_in_chain(_plain(text))
+        plain = _plain(text)
+        return pem.ignored_in_chain(plain) or _undecoded(plain)
     return None
+
+
+def _undecoded(plain: str) -> str | None:
+    """Name bare base64 that begins like a certificate, but that ``unwrapped`` has taken for a comment."""
+    if pem.outside_blocks(plain, lambda part: _BARE_START.sub(_unless_certificate, part)) == plain:
+        return None
+    return "a certificate is ignored because its base64 is cut off or damaged"
+
+
+def _unless_certificate(start: re.Match[str]) -> str:
+    raw = base64.b64decode(start[1])
+    return "" if _label(raw) in {"CERTIFICATE", "PKCS7"} or raw.startswith(_CHAIN_MARKS) else start[0]
 
 
 def _plain(text: str) -> str:

@@ -3,6 +3,7 @@
 import base64
 import codecs
 import json
+from contextlib import suppress
 from itertools import product
 from ssl import PEM_cert_to_DER_cert
 
@@ -10,6 +11,7 @@ import pytest
 
 from caserver.common.text import forms
 from caserver.common.text.text_files import Unreadable, read_certificates
+from caserver.pki.certificates import certificates_fault
 from caserver.pki.spiffe_bundle import section_of
 from tests.testkit.doubles.partners import Domain
 
@@ -68,3 +70,32 @@ def test_a_certificate_whose_dashes_are_damaged_is_named():
     text = FIRST + SECOND.replace("-----", "\u2014\u2013")
 
     assert (forms.certificates(text), "BEGIN line is damaged" in forms.ignored(text)) == ([FIRST], True)
+
+
+@pytest.mark.parametrize("form", WRITERS)
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_root_that_is_cut_off_beside_pem_is_refused_or_named(form, is_first):
+    whole = WRITERS[form](SECOND)
+    silent = []
+    for size in range(60, len(whole), 7):
+        parts = [whole[:size] + b"\n", FIRST.encode()]
+        with suppress(ValueError):
+            section, ignored = section_of(forms.text_of(b"".join(parts if is_first else parts[::-1])), None)
+            if len(section.certificates) == 1 and not ignored and not certificates_fault(section.certificates[0]):
+                silent.append(size)
+
+    assert silent == []
+
+
+@pytest.mark.parametrize("size", [20, 59, 301])
+def test_a_file_with_the_beginning_of_a_bare_root_is_read_with_a_warning(size, tmp_path, caplog):
+    file = tmp_path / "roots"
+    file.write_bytes(FIRST.encode() + WRITERS["base64"](SECOND)[:size])
+
+    assert read_certificates(file) == FIRST
+    assert "its base64 is cut off or damaged" in caplog.text
+
+
+@pytest.mark.parametrize("note", ["MICROSOFTROOTCERTIFICATEAUTHORITY", "ab" * 32, f"# {SECOND.splitlines()[1]}"])
+def test_a_note_is_not_taken_for_a_damaged_root(note):
+    assert forms.ignored(f"{note}\n{FIRST}") is None
