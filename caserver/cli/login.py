@@ -101,12 +101,15 @@ def _method_document(acl: ACL, method: Document) -> Document:
 def _create_method(acl: ACL) -> None:
     _required(acl.parsed, "name")
     document = _method_document(acl, {"Type": "jwt"})
-    _show_written(acl, acl.call("Failed to create new auth method", "PUT", "auth-method", document=document))
+    _write_method(acl, "Failed to create new auth method", document)
 
 
-def _show_written(acl: ACL, method: Document) -> None:
+def _write_method(acl: ACL, failure: str, document: Document, *path: str) -> None:
     from caserver.pki.jws import USABLE_KEYS, unusable_keys  # noqa: PLC0415 - loads the certificate library
 
+    method = acl.call(failure, "PUT", "auth-method", *path, document=document, query={"check": ""})
+    for warning in method.pop("Warnings", ()):
+        complain(f"Warning: {warning}")
     config = method.get("Config") or {}
     if "config" in acl.parsed.given and not config.get("BoundIssuer"):
         complain("Warning: without BoundIssuer, only JWTs that name no issuer can log in")
@@ -125,7 +128,7 @@ def _update_method(acl: ACL) -> None:
     if acl.parsed.switch("no-merge"):
         known = {"Name": known["Name"], "Type": known["Type"]}
     document = _method_document(acl, known)
-    _show_written(acl, acl.call(f'Error updating auth method "{name}"', "PUT", "auth-method", name, document=document))
+    _write_method(acl, f'Error updating auth method "{name}"', document, name)
 
 
 def _delete_method(acl: ACL) -> None:

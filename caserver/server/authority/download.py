@@ -10,6 +10,7 @@ import asyncio
 import errno
 import gzip
 import os
+import re
 import ssl
 import zlib
 from collections.abc import Mapping
@@ -33,6 +34,15 @@ _UNREACHABLE = {errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH}
 _GZIP = b"\x1f\x8b"  # its first bytes
 _REDIRECTS = {301, 302, 303, 307, 308}
 _AT_LOWER_LEVEL = "redirects need cluster level 3; run `caserver operator upgrade finish`, or set JWKSURL to the target"
+_CLIENT_CERTIFICATE = (
+    "its server asks for a client certificate, and then ends the connection. caserver sends no such certificate; "
+    "use an address that needs none, or give the keys in JWKS"
+)
+_URL = re.compile(r"https?://\S+")
+
+
+class NoAnswer(ValueError):
+    """The connection fails, or ends before the answer."""
 
 
 class NotVerified(ValueError):
@@ -49,7 +59,15 @@ async def fetch(
 ) -> bytes:
     """Return the key set behind a `JWKSURL`; otherwise like ``download``."""
     context = tls.backend_context(ca_pems=[ca_pem] if ca_pem else [])
-    return await download(url, context, setting="JWKSURL", direct=direct, timeout=timeout, environ=environ)
+    requests = tls.certificate_requests(context)  # the alert of a refusal is vague in TLS 1.2, and often lost
+    try:
+        return await download(url, context, setting="JWKSURL", direct=direct, timeout=timeout, environ=environ)
+    except NotVerified as exc:
+        raise NotVerified(f"{exc}; check the host in JWKSURL, and give its CA in JWKSCACert") from None
+    except NoAnswer as exc:
+        if requests:
+            raise NoAnswer(_CLIENT_CERTIFICATE) from None
+        raise NoAnswer(f"{exc}; check that the servers can reach JWKSURL, or give the keys in JWKS") from None
 
 
 async def download(
@@ -90,7 +108,7 @@ async def download(
             except aiohttp.ClientResponseError:  # its text has the URL, whose query may be secret
                 raise ValueError("the answer is not valid HTTP") from None
             except aiohttp.ClientError as exc:
-                raise ValueError(_problem(exc, proxy)) from None
+                raise NoAnswer(_URL.sub("(not shown)", _problem(exc, proxy))) from None  # a query may be secret
             if direct:
                 raise ValueError(f"the answer has status {response.status}, and {_AT_LOWER_LEVEL}")
             url = redirected(url, response.headers["Location"], setting)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Struct, UnsetType
 
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import MANAGEMENT
@@ -13,11 +13,23 @@ from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Wri
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
 
+KEY_CHECK_LEVEL = 5  # the leader reports whether it can fetch the keys of a method that it has stored
+
+
+class KeySetFault(Struct, frozen=True, forbid_unknown_fields=True):
+    """An auth method whose keys a server has failed to fetch at its latest attempt."""
+
+    method: str
+    reason: str  # without the URL, whose query may be secret
+    lasted: float  # seconds since the first of the failed attempts
+    has_keys: bool  # logins still work with earlier keys
+
 
 class AuthMethodWritten(Answer, frozen=True):
     """The auth method as it is stored."""
 
     method: AuthMethod
+    key_fault: KeySetFault | UnsetType = UNSET  # only after ``fetches_keys``
 
 
 class BindingRuleWritten(Answer, frozen=True):
@@ -38,6 +50,7 @@ class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
 
     method: AuthMethod
     kind: str  # as the client wrote it; may be empty if the method exists
+    fetches_keys: bool | UnsetType = UNSET  # the answer waits for a fetch of JWKSURL; level 5
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)

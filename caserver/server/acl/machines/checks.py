@@ -5,14 +5,14 @@ Methods without that member get only a warning, because earlier releases accepte
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from caserver.common.text.quoting import printable
+from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
 from caserver.server.acl.binding_rules import requires_claim
 from caserver.server.acl.machines.clouds import cloud_of
 from caserver.server.acl.machines.principals import usual_form
-from caserver.server.state.stored.login import BindingRule, JWTConfig
+from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 
 _CLAIM_MAX = 256  # characters
 _SHARED = ("iss", "aud", "azp", "client_id", "scope", "namespace", "/kubernetes.io/namespace")
@@ -48,6 +48,28 @@ def _faults(config: JWTConfig, given: str) -> Iterator[str]:
     for path in (*config.claim_mappings, *config.list_claim_mappings):
         if cloud and usual_form(path).startswith(cloud.chosen_claims):
             yield f"the machine itself chooses the claim {printable(path)}, so it could choose its services; remove that mapping"
+
+
+def shared_jwts(method: AuthMethod, methods: Iterable[AuthMethod]) -> str:
+    """Return how a method and other ones admit the copied JWT of a host, with the remedy; empty if they do not.
+
+    Only a method with the same MachineClaim knows that the machine of a JWT has joined, and refuses the JWT.
+    """
+    config = method.config
+    others = sorted(
+        other.name
+        for other in methods
+        if other.config.bound_issuer == config.bound_issuer
+        and not set(other.config.bound_audiences).isdisjoint(config.bound_audiences)
+        and usual_form(other.config.machine_claim or "") != usual_form(config.machine_claim or "")
+    )
+    if not others:
+        return ""
+    return (
+        f"the auth methods {method.name} and {first_few(others)} share their issuer and an audience, but not their "
+        "MachineClaim. So the copied JWT of a host can still log in, if a binding rule matches it. "
+        "Give them the same MachineClaim, or different BoundAudiences"
+    )
 
 
 def open_door(rule: BindingRule, config: JWTConfig) -> str:

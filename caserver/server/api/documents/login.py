@@ -54,6 +54,7 @@ class AuthMethodAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     config: Annotated[JWTConfig | UnsetType, Meta(description="Absent in lists.")] = UNSET
     create_index: Count
     modify_index: Count
+    warnings: Annotated[tuple[str, ...], Meta(description="After a write with the parameter check.")] = ()
 
     @classmethod
     def of(cls, method: AuthMethod, *, listed: bool = False) -> AuthMethodAnswer:
@@ -129,7 +130,7 @@ class JoinRequest(Document, frozen=True):
 def decode_auth_method(body: str) -> tuple[AuthMethod, str]:
     """Decode the body of an auth method, and return its type, too; InvalidRequest."""
     heading = "Bad request: AuthMethod decoding failed: "
-    given = decode(body, AuthMethodChange, heading, ignored=_READ_ONLY, unsupported=_UNSUPPORTED)
+    given = decode(body, AuthMethodChange, heading, ignored=(*_READ_ONLY, "Warnings"), unsupported=_UNSUPPORTED)
     texts, lists = (  # in the order of a Go map
         dict(sorted(each.items())) for each in (given.config.claim_mappings, given.config.list_claim_mappings)
     )

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from http import HTTPStatus
 
 from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidRequest
+from caserver.server.acl.machines.checks import shared_jwts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import decode
 from caserver.server.api.documents.login import (
@@ -22,6 +24,8 @@ from caserver.server.api.documents.login import (
 from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.acl import acl_reply, id_of, new_secret, read_acls, removed, written_token
 from caserver.server.operations.login import (
+    KEY_CHECK_LEVEL,
+    AuthMethodWritten,
     CreateBindingRule,
     Join,
     LogIn,
@@ -99,9 +103,23 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
     if method.config.machine_claim:
         require_level(node.log.state, node.log.leadership, MACHINES_LEVEL, "MachineClaim")
     request = PutAuthMethod(replace(method, name=method.name or call.tail), kind)
+    is_checked = call.options.flag("check")
+    if is_checked and node.log.state.level >= KEY_CHECK_LEVEL:
+        request = replace(request, fetches_keys=True)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.method.modify_index)
-    return json_reply(node, call, AuthMethodAnswer.of(answer.method))
+    warnings = tuple(_warnings(node, request, answer)) if is_checked else ()
+    return json_reply(node, call, replace(AuthMethodAnswer.of(answer.method), warnings=warnings))
+
+
+def _warnings(node: NodeView, request: PutAuthMethod, answer: AuthMethodWritten) -> Iterator[str]:
+    if fault := answer.key_fault:
+        effect = "logins work only with earlier keys" if fault.has_keys else "every login fails"
+        yield f"the leader cannot fetch the keys of JWKSURL, so {effect}: {fault.reason}"
+    elif answer.method.config.jwks_url and not request.fetches_keys:
+        yield f"JWKSURL was not checked, because that needs cluster level {KEY_CHECK_LEVEL}; try a login"
+    if overlap := shared_jwts(answer.method, node.log.state.acl.auth_methods.values()):
+        yield overlap
 
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:

@@ -68,6 +68,12 @@ def _put(template: str, handler: Handler, request: type[Request[Any]], takes: ob
     return replace(_route("PUT", template, handler, needs(request), answer), takes=takes)
 
 
+def _put_method(template: str) -> Route:
+    check = Parameter("check", "After the write, fetches JWKSURL, and adds Warnings to the answer.", Present)
+    route = _put(template, login.put_auth_method, PutAuthMethod, AuthMethodChange, AuthMethodAnswer)
+    return replace(route, parameters=(check,))
+
+
 def _delete(template: str, handler: Handler, request: type[Request[Removed]]) -> Route:
     """Return the route that sends ``request`` to the leader, and answers true."""
     return _route("DELETE", template, handler, needs(request), bool)
@@ -108,8 +114,8 @@ _WHILE_ENABLED = (
     Route("POST", "/v1/acl/logout", login.log_out, answer=bool, body_max=KIB),
     _get("/v1/acl/auth-methods", login.list_auth_methods, ACL_READ, tuple[AuthMethodAnswer, ...]),
     _get("/v1/acl/auth-method/{name}", login.get_auth_method, ACL_READ, AuthMethodAnswer),
-    _put("/v1/acl/auth-method", login.put_auth_method, PutAuthMethod, AuthMethodChange, AuthMethodAnswer),
-    _put("/v1/acl/auth-method/{name}", login.put_auth_method, PutAuthMethod, AuthMethodChange, AuthMethodAnswer),
+    _put_method("/v1/acl/auth-method"),
+    _put_method("/v1/acl/auth-method/{name}"),
     _delete("/v1/acl/auth-method/{name}", login.delete_auth_method, RemoveAuthMethod),
     _get(
         "/v1/acl/binding-rules",

@@ -1,4 +1,4 @@
-"""Judges the JWT of a login or of a join, on the leader. Every method raises NotVerified for a JWT that gets nothing."""
+"""Judges the JWT of a login or of a join, on the leader. A JWT that gets nothing causes NotVerified."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from caserver.server.acl.binding_rules import services_of
 from caserver.server.acl.gate import DENIED, Gate, refused_login
 from caserver.server.acl.machines.principals import Explained, principal_of, require_unbarred
 from caserver.server.acl.permissions import Caller
-from caserver.server.authority.access.key_sets import KeySets
+from caserver.server.authority.access.key_sets import KeySetFault, KeySets
 from caserver.server.state.log import Log
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.acl import ACLState
@@ -62,6 +62,11 @@ class JWTCheck:
         if method is not None and method.config.jwks_url:
             with suppress(NotVerified):
                 await self._key_sets.look_for(method.config, key_id(_text(jwt)))
+
+    async def try_keys(self, method: AuthMethod) -> KeySetFault | None:
+        """Fetch the keys of a stored auth method now, and return why that fails."""
+        await self._key_sets.fetch_now(method.config)
+        return next((fault for fault in self._key_sets.faults() if fault.method == method.name), None)
 
     def bearer(self, acl: ACLState, name: str, jwt: Secret, now: int) -> Bearer:
         """Return the sender of a JWT for the auth method with this name."""

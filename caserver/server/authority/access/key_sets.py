@@ -18,6 +18,7 @@ from caserver.common.environment import Clock
 from caserver.common.text import forms, pem, untrusted_json
 from caserver.pki.jws import USABLE_KEYS, VerifyingKey, keys_of_set, unusable_keys
 from caserver.server.authority.download import TIMEOUT, fetch
+from caserver.server.operations.login import KeySetFault as KeySetFault  # noqa: PLC0414 - part of this interface
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.login import AuthMethod, JWTConfig
@@ -42,15 +43,6 @@ class Fetch(Protocol):
     async def __call__(self, url: str, ca_pem: str, /, *, direct: bool) -> bytes:
         """Return the document; OSError or ValueError."""
         ...
-
-
-class KeySetFault(Struct, frozen=True):
-    """An auth method whose keys this server has failed to fetch at its latest attempt."""
-
-    method: str
-    reason: str  # without the URL, whose query may be secret
-    lasted: float  # seconds since the first of the failed attempts
-    has_keys: bool  # logins still work with earlier keys
 
 
 class _Known(Struct):

@@ -34,6 +34,7 @@ from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, ch
 from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import (
+    AuthMethodWritten,
     CreateBindingRule,
     LogIn,
     LogOut,
@@ -74,7 +75,7 @@ class Logins:
         self._writes = writes
         self._jwts = jwts
         self.write_handlers: WriteHandlers = {
-            PutAuthMethod: partial(writes.manage, self._put_method),
+            PutAuthMethod: self._write_method,
             RemoveAuthMethod: partial(writes.manage, self._remove_method),
             CreateBindingRule: partial(writes.manage, self._create_rule),
             UpdateBindingRule: partial(writes.manage, self._update_rule),
@@ -84,6 +85,13 @@ class Logins:
         }
 
     # -- auth methods
+
+    async def _write_method(self, write: Write, request: PutAuthMethod) -> Answer:
+        """The fetch follows the commit, so that a method can be changed while its issuer is down."""
+        answer = await self._writes.manage(self._put_method, write, request)
+        if request.fetches_keys and isinstance(answer, AuthMethodWritten):
+            return replace(answer, key_fault=await self._jwts.try_keys(answer.method) or UNSET)
+        return answer
 
     def _put_method(self, state: CAState, caller: Caller, request: PutAuthMethod) -> ACLCommand:
         method, known = request.method, state.acl.auth_method(request.method.name)
