@@ -112,7 +112,8 @@ def check_bundle(bundle: TrustBundle, now: datetime, *, all_know_active: bool = 
     if all_know_active:
         refusing, accepting, sure = ([root for root in each if root.active] for each in (refusing, accepting, sure))
     if refusing:
-        return _refusal_check(refusing, [active, *{*on_path} & {*sure}], now)
+        # Links past their overlap count here: services have had that whole time to get the root that the link certifies.
+        return _refusal_check(refusing, [active, *on_path], now)
     for root in accepting:
         anchor = load_certificate(root.pem)
         if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):

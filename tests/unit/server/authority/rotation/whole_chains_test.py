@@ -343,6 +343,20 @@ async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
             assert why_not(leaf, root.pem, now) is None
 
 
+@pytest.mark.parametrize("leaf_ttl", ["72h", "240h"])
+@pytest.mark.parametrize("story", ["company undo rotate", "rotate company undo rotate", "company rotate undo company"])
+async def test_doctor_shows_no_failure_in_the_month_after_an_undone_move(mesh: Mesh, story: str, leaf_ttl: str) -> None:
+    for step in (leaf_ttl, *story.split()):
+        await mesh.do(step)
+        await mesh.wait(60)
+    for _ in range(16):
+        bundle = json.decode(json.encode(Roots.of(mesh.node.state)), type=TrustBundle)
+        found = check_bundle(bundle, mesh.node.clock.now())
+        assert found.is_warning or not found.remedy
+        await mesh.leaf()
+        await mesh.wait(2 * DAY)
+
+
 @pytest.mark.parametrize(("story", "is_warning"), [("rotate force undo", False), ("rotate undo force undo", True)])
 async def test_doctor_names_the_root_on_the_branch_that_no_leaf_carries(mesh: Mesh, story: str, is_warning) -> None:
     for step in story.split():
