@@ -36,12 +36,12 @@ def ttl(node: Node) -> str:
 
 
 def ended(node: Node, *, within: float = READY_WITHIN) -> str:
-    """Wait until the server has stopped by itself, and return its last log line, apart from the last write of its records."""
+    """Wait until the server has stopped by itself, and return its last log line."""
     wait_for(f"{node.name} to end", lambda: None if node.running else True, within=within)
     assert node.process is not None
     assert node.process.returncode == 1, node.log
     assert "Traceback" not in node.log
-    return [line for line in node.log.splitlines() if "records of holders cannot be stored" not in line][-1]
+    return node.log.splitlines()[-1]
 
 
 def refused(cluster: Cluster, node: Node) -> str:

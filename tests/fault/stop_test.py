@@ -52,7 +52,7 @@ def test_a_server_with_a_hanging_disk_is_not_ready_and_stops(tmp_path: Path) -> 
         assert "the disk of data_dir hangs" in said
         assert time.monotonic() - started > 5
         assert "a second signal: the agent ends at once" in twice.log
-        assert "the disk of data_dir hangs; the agent ends at once" in once.log
+        assert "the log did not stop within 10 s" in once.log
         assert "Traceback" not in once.log + twice.log
 
 

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
     from caserver.server.node.channel import Channel
 
 LOG_STOP_MAX = 10.0  # seconds until a log that does not stop counts as hanging
+_DISK_HANGS = "the disk of data_dir hangs; the agent ends at once"
+_LOG_HANGS = f"the log did not stop within {LOG_STOP_MAX:g} s: {_DISK_HANGS}"
 
 RaftLog = RaftThread[Command, CAState, Result]
 
@@ -101,9 +103,7 @@ async def start_log(
         try:
             await within(clock, LOG_STOP_MAX, log.stop())
         except TimeoutError:
-            end_at_once(
-                f"the log did not stop within {LOG_STOP_MAX:g} s: the disk of data_dir hangs; the agent ends at once"
-            )
+            end_at_once(_LOG_HANGS)
 
     await log.start()
     stack.push_async_callback(stop)
@@ -117,15 +117,16 @@ async def kept_records(
     """Load the records of holders, and store them until the end of the context."""
     with closing(PosixDisk(data_dir)) as disk:
         keeper = RecordKeeper(log, receipts, RecordFile(disk, keys), clock=clock, workers=DetachedWorkers())
+        log.fatal.add_done_callback(lambda _: keeper.keep_quiet())
         await keeper.load()
         async with supervisor.running("records of holders", keeper.run):
             yield
             try:
                 await within(clock, LOG_STOP_MAX, keeper.save())
             except TimeoutError:
-                end_at_once(
-                    "the records of holders were not stored: the disk of data_dir hangs; the agent ends at once"
-                )
+                if log.silent_for >= LOG_STOP_MAX:  # it has hung during this whole wait, which is the worse fault
+                    end_at_once(_LOG_HANGS)
+                end_at_once(f"the records of holders were not stored: {_DISK_HANGS}")
 
 
 def channel_to_peers(config: AgentConfig, identity: NodeIdentity, log: RaftLog, *, connections: int) -> Channel:

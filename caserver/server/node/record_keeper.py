@@ -40,6 +40,7 @@ class RecordKeeper:
         self._turn = asyncio.Lock()
         self._saved = receipts.since(receipts.number)  # the next page, if nothing changes after the last write
         self._has_loaded = False
+        self._is_quiet = False
 
     async def load(self) -> None:
         """Take the records of the last run. A file that cannot be trusted is ignored."""
@@ -70,13 +71,17 @@ class RecordKeeper:
             try:
                 await self._write()
             except (OSError, ValueError) as exc:
-                if not self._receipts.storage_fault:
+                if not (self._receipts.storage_fault or self._is_quiet):
                     _log.warning("the records of holders cannot be stored", file=HOLDERS_FILE, error=str(exc))
                 self._receipts.storage_fault = f"{HOLDERS_FILE} in data_dir cannot be written: {exc}"
                 with suppress(OSError):
                     await self._workers.run(self._file.remove)
             else:
                 self._receipts.storage_fault = ""
+
+    def keep_quiet(self) -> None:
+        """Log no further failure: the server stops for a worse one, whose remedy must stay its last line."""
+        self._is_quiet = True
 
     async def _write(self) -> None:
         saved = self._receipts.since(self._receipts.number)
