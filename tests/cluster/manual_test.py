@@ -172,4 +172,6 @@ def test_the_manual_moves_to_vault_and_back_with_the_same_settings(tmp_path, vau
     assert re.findall(r"^now (.+)", printed, re.MULTILINE) == ["vault 24h", "consul 24h"]
     assert ("is replaced by a generated root" in printed) == below_company
     if not below_company:
-        all_compared("guides/vault.md")
+        all_compared("guides/vault.md#move-to-vault")
+        all_compared("guides/vault.md#check")
+        all_compared("guides/vault.md#the-way-back")

@@ -231,13 +231,13 @@ CA_SETTINGS = (
     Setting(
         "connect.ca_provider",
         "Where a new CA keeps its keys: `consul` (in the cluster itself), `pkcs11` (in an HSM) or `vault`. The "
-        "setting has no effect once the CA exists.",
+        "setting does not change an existing CA.",
         otherwise="`consul`",
     ),
     Setting(
         "connect.ca_config",
-        "The first [configuration of a new CA](providers.md), such as lifetimes and key type. The setting has no "
-        "effect once the CA exists.",
+        "The first [configuration of a new CA](providers.md), such as lifetimes and key type. Once the CA exists, "
+        "the setting only allows a change to the [files for Vault](../guides/vault.md#use-a-token-file) that it names.",
         shape=Shape.OPEN_TABLE,
     ),
     Setting(

@@ -179,14 +179,15 @@ class _Agent:
         )
         await secrets.start()
         checker = CheckProcess(clock)
+        initial = _initial_configuration(config)
         server = assemble(
             lambda: self._settings.config,
             log=log,
             raft=log,
             hop=channel or NoPeers(),
             keyring=keyring,
-            providers=providers_of(config, stack, clock=clock, entropy=entropy, workers=workers),
-            initial=_initial_configuration(config),
+            providers=providers_of(config, initial, stack, clock=clock, entropy=entropy, workers=workers),
+            initial=initial,
             clock=clock,
             entropy=entropy,
             workers=workers,

@@ -35,6 +35,7 @@ from caserver.server.raft.storage.disk import PosixDisk
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
 from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
+from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Result
@@ -142,7 +143,13 @@ def channel_to_peers(config: AgentConfig, identity: NodeIdentity, log: RaftLog, 
 
 
 def providers_of(
-    config: AgentConfig, stack: AsyncExitStack, *, clock: Clock, entropy: Entropy, workers: Workers
+    config: AgentConfig,
+    initial: CAConfiguration | None,
+    stack: AsyncExitStack,
+    *,
+    clock: Clock,
+    entropy: Entropy,
+    workers: Workers,
 ) -> Providers:
     """Return every CA provider; their threads and processes end with ``stack``."""
 
@@ -164,5 +171,6 @@ def providers_of(
         workers=workers,
         new_workers=new_workers,
         module=module,
+        initial=initial,
         server=config.node_name,
     )

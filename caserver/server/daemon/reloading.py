@@ -213,5 +213,8 @@ def _remedy(name: str) -> str:
     if name == "tls":
         return "restart the agent to turn HTTPS on or off"
     if name == "connect":
-        return "it configures a new cluster only; change the CA with `caserver connect ca set-config`"
+        return (
+            "it configures a new cluster only; change the CA with `caserver connect ca set-config`. To allow a new "
+            "file for Vault, restart the agent first"
+        )
     return "restart the agent to use it"

@@ -11,7 +11,8 @@ from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.factory import Pkcs11Factory
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.vault.factory import POOL_SIZE, VaultFactory
-from caserver.server.providers.vault.settings import VaultLocal
+from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
+from caserver.server.state.settings.configuration import CAConfiguration
 
 if TYPE_CHECKING:
     from caserver.server.providers.pkcs11.process import ModuleProcesses
@@ -27,9 +28,14 @@ def all_providers(
     new_workers: Callable[[int], Workers],
     module: ModuleProcesses | None = None,
     server: str = "",
+    initial: CAConfiguration | None = None,
 ) -> Providers:
-    """Return every provider. One that waits for a server takes threads of its own from ``new_workers``."""
-    vault = VaultLocal.from_environ(environ, file_dir=file_dir)
+    """Return every provider. One that waits for a server takes threads of its own from ``new_workers``.
+
+    ``initial`` is the CA configuration in the settings of this server.
+    """
+    own = initial.settings if initial and isinstance(initial.settings, VaultConfiguration) else None
+    vault = VaultLocal.from_environ(environ, file_dir=file_dir, own_settings=own)
     return {
         "consul": BuiltinFactory(clock, entropy, workers),
         "vault": VaultFactory(vault, clock=clock, entropy=entropy, workers=new_workers(POOL_SIZE)),

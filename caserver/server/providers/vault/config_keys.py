@@ -1,8 +1,8 @@
 """The keys of Config for the provider ``vault``: read, completed with stored secrets, and checked.
 
 A redacted or absent secret keeps the stored one only if address and paths are those that it was stored with. So does the
-whole login if none is given. A token from a server's environment is used only with the address from there. Files can be named only in the settings files of the
-servers, never over HTTP.
+whole login if none is given. A token from a server's environment is used only with the address from there. A request
+can name only the files that are in force, or that the settings of this server name.
 """
 
 from __future__ import annotations
@@ -305,7 +305,7 @@ class Completion(Struct, frozen=True):
             if not self.over_http and stored.get(key) != name and (problem := self._content_problem(name)):
                 self.reader.fault(key, problem, "give the name of a file below connect { file_dir }")
             elif self.over_http:
-                self._check_stored_file(key, name, stored, complete)
+                self._check_requested_file(key, name, complete.address)
             elif self.local.file_dir is None:
                 remedy = 'set connect { file_dir = "..." } to the directory of such files on every server'
                 self.reader.fault(key, "names a file, and connect { file_dir } is not set", remedy)
@@ -320,14 +320,32 @@ class Completion(Struct, frozen=True):
             return str(exc.strerror)
         return ""
 
-    def _check_stored_file(self, key: str, name: str, stored: Mapping[str, str], complete: VaultConfiguration) -> None:
-        if stored.get(key) != name:
-            instead = {"TokenFile": "Token", "CAFile": "CACert", "CAPath": "CACert"}.get(key)
-            remedy = f"give {instead} itself" if instead else "set it in the settings file that initializes the cluster"
-            self.reader.fault(key, "names a file of the servers, which is not taken over HTTP", remedy)
-        elif _is_credential(key) and self.stored is not None and self.stored.address != complete.address:
+    def _check_requested_file(self, key: str, name: str, address: str | None) -> None:
+        """Prevent that an API caller chooses which file a server reads, or where the server sends a secret from it."""
+        stored = _if_it_names(self.stored, key, name)
+        own = _if_it_names(self.local.own_settings, key, name)
+        if own is not None and own.address == address:
+            return
+        remedy = (
+            "name the file in ca_config of every server, with this Address, and restart them (`caserver help vault`)"
+        )
+        if stored is not None:
+            if stored.address == address or not _is_credential(key):
+                return
             problem = "holds a secret of the servers, which goes to the stored Address only"
-            self.reader.fault(key, problem, "give the secret itself, or leave Address as it is")
+        elif own is not None:
+            allowed = own.address or "in its VAULT_ADDR"
+            problem = f"the leader's own settings name {quoted(name)} only for the Address {allowed}"
+        else:  # the value is not shown, because it may be the secret itself
+            problem = (
+                "names a file of the servers, which is not taken over HTTP unless the leader's own settings name it"
+            )
+        instead = {"TokenFile": "Token", "CAFile": "CACert", "CAPath": "CACert"}.get(key)
+        self.reader.fault(key, problem, f"give {instead} itself, or {remedy}" if instead else remedy)
+
+
+def _if_it_names(settings: VaultConfiguration | None, key: str, name: str) -> VaultConfiguration | None:
+    return settings if settings is not None and settings.files.get(key) == name else None
 
 
 def _same_login(one: VaultAuthMethod, other: VaultAuthMethod) -> bool:

@@ -200,7 +200,7 @@ class VaultConfiguration(ProviderSettings, frozen=True):
 
 
 class VaultLocal(msgspec.Struct, frozen=True):
-    """One server's own settings for Vault. All but ``file_dir`` are used only if the configuration has no address."""
+    """One server's own settings for Vault. Those of the environment are used only if the configuration has no address."""
 
     address: str | None = None
     token: Secret | None = None
@@ -212,13 +212,16 @@ class VaultLocal(msgspec.Struct, frozen=True):
     tls_server_name: str | None = None
     skip_verify: bool = False
     file_dir: Path | None = None  # of ``connect``; None: configurations may name no files
+    own_settings: VaultConfiguration | None = None  # its ``ca_config`` at the start; a request may name the same files
 
     @classmethod
-    def from_environ(cls, environ: Mapping[str, str], *, file_dir: Path | None) -> VaultLocal:
+    def from_environ(
+        cls, environ: Mapping[str, str], *, file_dir: Path | None, own_settings: VaultConfiguration | None = None
+    ) -> VaultLocal:
         """Read Vault's environment variables. Without ``VAULT_ADDR`` the others are ignored."""
         address = environ.get("VAULT_ADDR", "").strip().rstrip("/")
         if not address:
-            return cls(file_dir=file_dir)
+            return cls(file_dir=file_dir, own_settings=own_settings)
 
         def path(name: str) -> Path | None:
             return Path(environ[name]) if environ.get(name) else None
@@ -235,6 +238,7 @@ class VaultLocal(msgspec.Struct, frozen=True):
             tls_server_name=environ.get("VAULT_TLS_SERVER_NAME") or None,
             skip_verify=environ.get("VAULT_SKIP_VERIFY", "").lower() in ("1", "t", "true"),
             file_dir=file_dir,
+            own_settings=own_settings,
         )
 
 

@@ -264,6 +264,34 @@ class TestLocal:
         assert "TokenFile: holds a secret of the servers, which goes to the stored Address only" in message
         assert "CAFile" not in message
 
+    @pytest.mark.parametrize(
+        "files",
+        [
+            {"TokenFile": "named"},
+            {"Token": TOKEN, "CertFile": "named", "KeyFile": "key"},
+            {"Token": TOKEN, "CAPath": "named"},
+            {"AuthMethod": {"Type": "kubernetes", "Params": {"role": "r", "token_path": "named"}}},
+        ],
+    )
+    def test_a_file_of_the_servers_own_settings_is_accepted_only_as_they_name_it(self, files: dict[str, Any]):
+        config = {"Address": URL, **PATHS, **files}
+        local = structs.replace(HOME, own_settings=seeded(config).settings)
+
+        for stored in (None, STORED, WITH_FILES):
+            assert "named" in vault(config, stored, local).files.values()
+        assert "not taken over HTTP" in refusal(json.loads(json.dumps(config).replace("named", "other")), STORED, local)
+        assert "not taken over HTTP" in refusal({**PLAIN, "CAFile": "named"}, STORED, local)
+        elsewhere = {**PLAIN, "Address": "https://evil.example.com"}
+        for stored in (STORED, update(elsewhere)):
+            assert f"only for the Address {URL}" in refusal({**config, "Address": elsewhere["Address"]}, stored, local)
+
+    def test_a_stored_file_follows_the_servers_own_settings_to_another_address(self):
+        moved = {**WITH_FILES.given, "Address": "https://new.example.com"}
+        local = structs.replace(HOME, own_settings=seeded(moved).settings)
+
+        assert vault(moved, WITH_FILES, local).address == "https://new.example.com"
+        assert vault(dict(WITH_FILES.given), WITH_FILES, local).address == URL
+
     @pytest.mark.parametrize("name", ["/etc/passwd", "../token", "a/../../b", "a//b", "."])
     def test_a_file_must_be_below_file_dir(self, name: str):
         with pytest.raises(InvalidConfig, match="does not name a file below file_dir"):
