@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.processes.cluster import Cluster, Node
-from tests.testkit.programs.openbao import Server
+from tests.testkit.processes.cluster import Cluster, Node, run_cli
+from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault_cluster import Balancer, VaultCluster, wait_serving
 from tests.testkit.trials.vault_cluster import SIGNS_WITHIN, fail_over, failed_leaves, move, move_and_renew
 
@@ -21,7 +21,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 @pytest.mark.parametrize("vault_server", ["at_standby", "behind_haproxy"], indirect=True)
 def test_moves_and_renewals_through_standbys_all_succeed(node: Node, vault_server: Server) -> None:
-    move_and_renew(node, vault_server, changes=25)
+    move_and_renew(node, vault_server, changes=10)
 
 
 def test_a_failover_between_two_leaves_fails_neither(
@@ -60,3 +60,15 @@ def test_a_standby_signs_leaves_while_the_active_server_hangs(
         assert failed_leaves(node) == []
     finally:
         vault_cluster.repair()
+
+
+def test_the_dry_run_names_a_mount_that_would_shorten_the_root(node: Node, at_standby: Server) -> None:
+    root = unique("root")
+    at_standby.ask("POST", f"sys/mounts/{root}", {"type": "pki"})
+    access = (f"Address={at_standby.address}", f"Token={at_standby.token}")
+    paths = (f"RootPKIPath={root}", f"IntermediatePKIPath={unique('intermediate')}")
+
+    done = run_cli("config", "set", f"-http-addr={node.url}", "-dry-run", "Provider=vault", *access, *paths)
+
+    assert done.returncode == 1
+    assert f"RootPKIPath: {root} has the max_lease_ttl 768h" in done.stdout

@@ -13,6 +13,7 @@ from datetime import datetime
 from enum import Enum, auto
 from http import HTTPStatus
 from ipaddress import ip_address
+from itertools import accumulate
 from typing import Any, assert_never
 
 import structlog
@@ -21,11 +22,12 @@ from msgspec import Struct
 from caserver.common.text.times import format_time
 from caserver.errors import ProviderRefused
 from caserver.server.providers.ports import SigningOrder
-from caserver.server.providers.vault.answers import Answer
+from caserver.server.providers.vault.answers import MOUNTS_PATH, Answer
 from caserver.server.providers.vault.permissions import policy_line
 from caserver.server.providers.vault.session import DEADLINE, VaultSession
 from caserver.server.providers.vault.settings import VaultConfiguration
 
+DEFAULT_MAX_TTL = 768 * 3600  # seconds; the max_lease_ttl of a Vault server, unless its settings have another
 _SLOW_DEADLINE = 30.0  # seconds for requests that can generate an RSA key
 _CA_BACKDATED = 300  # seconds; no leaf may start before its issuer
 _LEAF_BACKDATED = 60  # seconds, for differences between clocks
@@ -56,6 +58,7 @@ class Mount(Struct, frozen=True):
     kind: str = ""  # of the engine: "pki", "kv", ...
     description: str = ""  # of the engine; for ENCLOSED, the path of the engine around
     managed: bool = False  # the token can read sys/mounts, so caserver mounts missing engines itself
+    max_ttl: int = 0  # seconds of max_lease_ttl; 0 if the engine inherits that of the server
 
     @property
     def is_pki(self) -> bool:
@@ -105,7 +108,7 @@ class PKIEngine:
         if not managing.ok and not managing.denied:
             return Mount(self.path, Presence.FREE, managed=True)
         # Every token that can use the engine may read this path.
-        using = await self._ask("get", f"sys/internal/ui/mounts/{self.path}", optional=True)
+        using = await self._ask("get", f"{MOUNTS_PATH}/{self.path}", optional=True)
         found = str(using.data.get("path", "")).strip("/")
         if using.ok and found != self.path:
             return Mount(self.path, Presence.ENCLOSED, str(using.data.get("type", "")), found)
@@ -113,7 +116,27 @@ class PKIEngine:
         if not answer.ok:
             return Mount(self.path, Presence.HIDDEN)
         kind, description = str(answer.data.get("type", "")), str(answer.data.get("description", ""))
-        return Mount(self.path, Presence.MOUNTED, kind, description, managed=managing.ok)
+        # HashiCorp Vault shows an inherited limit only in the first of these answers, OpenBao in neither.
+        max_ttl = _max_ttl(using.data.get("config")) or _max_ttl(managing.data.get("config"))
+        return Mount(self.path, Presence.MOUNTED, kind, description, managed=managing.ok, max_ttl=max_ttl)
+
+    async def inherited_max_ttl(self) -> int:
+        """Return the seconds of the max_lease_ttl in effect; 0 if the token may not read them."""
+        return _max_ttl((await self._ask("get", f"sys/mounts/{self.path}/tune", optional=True)).data)
+
+    async def visible_mounts(self) -> list[str]:
+        """Return the paths of the engines in the namespace for which the token has any permission."""
+        engines = (await self._ask("get", MOUNTS_PATH, optional=True)).data.get("secret")
+        return sorted(path.strip("/") for path in engines) if isinstance(engines, dict) else []
+
+    async def leading_namespace(self) -> str:
+        """Return the longest beginning of a free path that is a namespace; empty if there is none."""
+        found = ""
+        for beginning in accumulate(self.path.split("/"), "{}/{}".format):
+            if not (await self._ask("get", f"{beginning}/{MOUNTS_PATH}", optional=True)).ok:
+                break
+            found = beginning
+        return found
 
     async def create(self, description: str) -> None:
         """Mount the engine, unless another server just did."""
@@ -372,6 +395,11 @@ def intermediate_engine(session: VaultSession, vault: VaultConfiguration) -> PKI
     """Return the engine at ``IntermediatePKIPath``."""
     namespace = vault.intermediate_pki_namespace or session.endpoint.namespace
     return PKIEngine(session, namespace, vault.intermediate_pki_path)
+
+
+def _max_ttl(config: object) -> int:
+    seconds = config.get("max_lease_ttl") if isinstance(config, Mapping) else None
+    return seconds if isinstance(seconds, int) else 0
 
 
 def _subject(common_name: str, uri: str) -> dict[str, object]:

@@ -43,6 +43,7 @@ from caserver.server.providers.ports import Backend, Health, Inspection, Prepare
 from caserver.server.providers.vault import naming, permissions, tokens
 from caserver.server.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.server.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
+from caserver.server.providers.vault.mount_checks import lifetime_faults, path_faults
 from caserver.server.providers.vault.pki_engine import (
     Mount,
     PKIEngine,
@@ -127,7 +128,7 @@ class VaultProvider:
             warnings=(
                 *tokens.change_warnings(self._session, self._clock.now()),
                 *survey.warnings,
-                *(self._expiry_warnings(chain, self._clock.now()) if chain else ()),
+                *(self._expiry_warnings(chain, survey.root, self._clock.now()) if chain else ()),
             ),
             chain=chain.intermediates if chain else (),
             others=chain.others if chain else (),
@@ -155,7 +156,7 @@ class VaultProvider:
             others=chain.others,
             signing_key=None,
             intermediates=(pem,),
-            warnings=self._expiry_warnings(chain, now),
+            warnings=self._expiry_warnings(chain, survey.root, now),
             backend=self._backend(self._issuers),
             root_csr=await make_root_csr(self._root_engine, root, root_pem)
             if is_new and not chain.intermediates
@@ -269,8 +270,8 @@ class VaultProvider:
         if Presence.HIDDEN in {root_mount.presence, intermediate_mount.presence} and await self._session.try_log_in():
             root_mount, intermediate_mount = await asyncio.gather(root.mount(), intermediate.mount())
         faults = [
-            *_mount_faults("RootPKIPath", root, root_mount),
-            *_mount_faults("IntermediatePKIPath", intermediate, intermediate_mount),
+            *await path_faults("RootPKIPath", root, root_mount, beside=intermediate),
+            *await path_faults("IntermediatePKIPath", intermediate, intermediate_mount, beside=root),
         ]
         ignores_namespaces = server.get("enterprise") is False  # HashiCorp's community edition
         if root.full_path == intermediate.full_path or (ignores_namespaces and root.path == intermediate.path):
@@ -284,6 +285,8 @@ class VaultProvider:
             root_faults = []
             is_successor = chain and held.intermediates and describe(chain.root).id == describe(held.root).id
             chain = chain if is_successor else held
+        elif root_mount.is_pki and chain is None and not root_faults:
+            root_faults = await lifetime_faults(root, root_mount, self._configuration.effective.root_ttl)
         if faults or root_faults:
             raise InvalidConfig(fault_text([*faults, *root_faults]))
         return _Survey(root_mount, intermediate_mount, chain, ignored)
@@ -322,9 +325,9 @@ class VaultProvider:
             ),
         ]
 
-    def _expiry_warnings(self, chain: GivenChain, now: datetime) -> tuple[str, ...]:
+    def _expiry_warnings(self, chain: GivenChain, mount: Mount, now: datetime) -> tuple[str, ...]:
         where = _shown(self._root_engine)
-        return expiry_warnings(chain, where=where, effective=self._configuration.effective, now=now)
+        return expiry_warnings(chain, mount, where=where, effective=self._configuration.effective, now=now)
 
     async def _create_root(self, survey: _Survey, epoch: int) -> str:
         engine, effective = self._root_engine, self._configuration.effective
@@ -427,13 +430,3 @@ def _require_version(version: str, address: str) -> None:
 
 def _shown(engine: PKIEngine) -> str:
     return f"{engine.path} (namespace {engine.namespace})" if engine.namespace else engine.path
-
-
-def _mount_faults(key: str, engine: PKIEngine, mount: Mount) -> list[Fault]:
-    if mount.is_pki or mount.presence is Presence.FREE:
-        return []
-    remedy = "set the path of a PKI engine, or a free path"
-    if mount.presence is Presence.HIDDEN:
-        wanted = permissions.Permission(engine.namespace, f"sys/mounts/{engine.path}", ("read", "update", "delete"))
-        remedy = f"mount a PKI engine there, or allow caserver to do it: {wanted.policy_line}"
-    return [Fault(key, mount.problem, remedy)]

@@ -9,9 +9,11 @@ from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.given_chain import GivenChain, chain_problems, in_order, is_root, read_chain, with_key
-from caserver.server.providers.vault.pki_engine import PKIEngine
+from caserver.server.providers.vault.pki_engine import DEFAULT_MAX_TTL, Mount, PKIEngine
+from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.model import Effective
 
+_BACKDATED_MAX = 600  # seconds by which a generated root starts before its creation
 _OTHER_ROOT = "set a path with another root, or an empty path to have a root generated"
 
 
@@ -42,10 +44,22 @@ async def default_chain(
     return None if faults else chain, faults
 
 
-def expiry_warnings(chain: GivenChain, *, where: str, effective: Effective, now: datetime) -> tuple[str, ...]:
-    """Warn if the root expires before an intermediate with the configured validity."""
-    ends = describe(chain.signer).not_after
-    if ends - now.timestamp() >= effective.intermediate_ttl:
+def expiry_warnings(
+    chain: GivenChain, mount: Mount, *, where: str, effective: Effective, now: datetime
+) -> tuple[str, ...]:
+    """Warn if the root expires before an intermediate with the configured validity; name a mount that has shortened it."""
+    signer = describe(chain.signer)
+    if signer.not_after - now.timestamp() >= effective.intermediate_ttl:
         return ()
-    ttl, kind = format_go_duration(effective.intermediate_ttl), "CA" if chain.intermediates else "root"
-    return (f"the {kind} at {where} expires at {format_time(ends)}, so intermediates live shorter than {ttl}",)
+    ttl = format_go_duration(effective.intermediate_ttl)
+    kind = "CA" if chain.intermediates else "root"
+    warning = (
+        f"the {kind} at {where} expires at {format_time(signer.not_after)}, so intermediates live shorter than {ttl}"
+    )
+    limit = mount.max_ttl or DEFAULT_MAX_TTL
+    if not chain.intermediates and 0 <= signer.not_after - signer.not_before - limit <= _BACKDATED_MAX:
+        warning += (
+            f". Its lifetime equals the max_lease_ttl of the engine, {short_duration(limit)}: for a longer root, set "
+            "RootPKIPath to a free path, or to an engine with a longer limit"
+        )
+    return (warning,)

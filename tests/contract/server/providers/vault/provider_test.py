@@ -23,7 +23,7 @@ from caserver.server.providers.vault.session import Sessions
 from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.stored.model import HOUR
 from tests.contract.server.providers.vault.proxy import proxy
-from tests.contract.server.providers.vault.steps import prepared_on, refusal, signed_by
+from tests.contract.server.providers.vault.steps import prepared_on, refusal, signed_by, with_shipped_policy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem
 from tests.testkit.programs.openbao import unique
@@ -175,11 +175,11 @@ async def test_a_path_inside_another_engine_is_refused(vault: VaultLab, which: s
     assert f"{around}/inside is inside the pki engine {around}" in detail
 
 
-async def test_a_path_above_another_engine_is_refused(vault: VaultLab) -> None:
+async def test_a_path_above_an_engine_that_the_token_cannot_see_is_refused(vault: VaultLab) -> None:
     path = unique("around")
     vault.server.mount(f"{path}/inside")
     with pytest.raises(ProviderRefused, match="path is already in use"):
-        await prepared_on(vault, vault.configuration(intermediate=path))
+        await prepared_on(vault, with_shipped_policy(vault, unique("root"), path))
 
 
 async def test_other_issuers_at_the_intermediate_path_are_not_used_or_changed(vault: VaultLab) -> None:

@@ -6,11 +6,20 @@ from typing import Any
 
 import pytest
 
+from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.server.providers.ports import Prepared, SignedLeaf
 from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.judges.paths import verify_chain
+from tests.testkit.processes.cluster import ROOT
 from tests.testkit.programs.vault import VaultLab, listed, now, order
+
+
+def with_shipped_policy(vault: VaultLab, root: str, intermediate: str) -> CAConfiguration:
+    policy = (ROOT / "deploy/vault/policy-managed.hcl").read_text().replace("ROOT", root).replace("INTER", intermediate)
+    return vault.configuration(
+        root=root, intermediate=intermediate, token=Secret(vault.server.restricted_token(policy))
+    )
 
 
 async def refusal(vault: VaultLab, configuration: CAConfiguration) -> str:

@@ -1,0 +1,65 @@
+"""Check the mounts at both paths before anything is written, so that a dry run finds what the real change would."""
+
+from __future__ import annotations
+
+from caserver.common.text.fields import Fault
+from caserver.server.providers.vault.permissions import Permission
+from caserver.server.providers.vault.pki_engine import DEFAULT_MAX_TTL, Mount, PKIEngine, Presence
+from caserver.server.state.settings.comparison import short_duration
+
+_OTHER_PATH = "set the path of a PKI engine, or a free path"
+_NAMESPACE_KEYS = {"RootPKIPath": "RootPKINamespace", "IntermediatePKIPath": "IntermediatePKINamespace"}
+
+
+async def path_faults(key: str, engine: PKIEngine, mount: Mount, *, beside: PKIEngine) -> list[Fault]:
+    """Return why the path of the setting ``key`` neither has a PKI engine nor can get one; ``beside`` is our other engine."""
+    if mount.is_pki:
+        return []
+    if mount.presence is Presence.FREE:
+        return await _namespace_faults(key, engine) or await _overlap_faults(key, engine, beside)
+    if mount.presence is Presence.HIDDEN:
+        wanted = Permission(engine.namespace, f"sys/mounts/{engine.path}", ("read", "update", "delete"))
+        return [
+            Fault(key, mount.problem, f"mount a PKI engine there, or allow caserver to do it: {wanted.policy_line}")
+        ]
+    return [Fault(key, mount.problem, _OTHER_PATH)]
+
+
+async def lifetime_faults(engine: PKIEngine, mount: Mount, root_ttl: int) -> list[Fault]:
+    """Refuse an empty engine in which Vault would shorten the new root, and still report success.
+
+    The limit does not apply to intermediates and leaves, because their requests contain the date of the expiry.
+    """
+    limit = mount.max_ttl or await engine.inherited_max_ttl()
+    if root_ttl <= (limit or DEFAULT_MAX_TTL):
+        return []
+    cause = f"has the max_lease_ttl {short_duration(limit)}"
+    if not limit:
+        cause = f"inherits the max_lease_ttl of the Vault server, by default {short_duration(DEFAULT_MAX_TTL)}"
+    wanted = short_duration(root_ttl)
+    namespace = f"-namespace={engine.namespace} " if engine.namespace else ""
+    problem = f"{engine.path} {cause}, and a new root would end then, although RootCertTTL is {wanted}"
+    remedy = f"run `vault secrets tune {namespace}-max-lease-ttl={wanted} {engine.path}`, or set a shorter RootCertTTL"
+    return [Fault("RootPKIPath", problem, remedy)]
+
+
+async def _namespace_faults(key: str, engine: PKIEngine) -> list[Fault]:
+    """Vault finds an engine through a path that begins with a namespace, but mounts none there."""
+    inner = await engine.leading_namespace()
+    if not inner:
+        return []
+    namespace = f"{engine.namespace}/{inner}".strip("/")
+    remedy = f'set {_NAMESPACE_KEYS[key]} to "{namespace}" and {key} to'
+    if inner == engine.path:
+        return [Fault(key, f"{engine.path} is a namespace", f"{remedy} a path in it, or set another path")]
+    rest = engine.path.removeprefix(f"{inner}/")
+    problem = f"{engine.path} cannot be mounted, because {inner} is a namespace"
+    return [Fault(key, problem, f'{remedy} "{rest}"')]
+
+
+async def _overlap_faults(key: str, engine: PKIEngine, beside: PKIEngine) -> list[Fault]:
+    planned = [beside.path] if beside.namespace == engine.namespace else []
+    below = [path for path in (*planned, *await engine.visible_mounts()) if path.startswith(f"{engine.path}/")]
+    if not below:
+        return []
+    return [Fault(key, f"{engine.path} cannot be mounted, because the engine {below[0]} is below it", _OTHER_PATH)]
