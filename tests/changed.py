@@ -58,6 +58,9 @@ TESTS = {
     "caserver/server/api/*": "contract/server/api cluster/edge* cluster/ca_status* e2e/stock_consul* e2e/reverse_proxy*",
     "caserver/server/node/*": f"{_CLUSTERS} cluster/busy* cluster/nodes* fault/leader*",
     "caserver/server/daemon/* caserver/server/config/*": "cluster/saved_files* cluster/chosen_domain* fault/stop*",
+    "caserver/health/* caserver/server/api/checks/* caserver/*/conditions.py caserver/*/signing_trials.py": (
+        "cluster/doctor* fault/health*"
+    ),
     "caserver/server/audit/*": "cluster/audit*",
     "caserver/server/imports/*": "*/from_consul* cluster/release_samples*",
     "caserver/server/api/http/front.py": "fault/vanished*",

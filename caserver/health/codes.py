@@ -69,7 +69,8 @@ READY_CODES = {
     ),
     "SecretNotOpened": Code(
         "This server runs, but it could not open its [sealed secret](../guides/sealed-secret.md) at its next start. Or, "
-        "under systemd, the file has changed, and only `systemctl reload caserver` lets the server try it.",
+        "under systemd, the file has changed, and only `systemctl reload caserver` lets the server try it. If the sealing key has "
+        "changed or is gone, run `caserver secret seal` on that server.",
         "do not restart that server; its log has the command's error. Repair the cause, then reload the server",
     ),
     "SecretNotSealed": Code(
@@ -288,6 +289,11 @@ CODES = READY_CODES | {
     "SigningNotChecked": Code(
         "It is unknown whether a server can sign, for example because a trial would use up its credential.",
         "follow the reason, then run caserver connect ca doctor again",
+        _WARNING,
+    ),
+    "VaultTokenLimited": Code(
+        "The Vault token [will not last](providers.md#tokens-that-last), for example because it ends with its parent.",
+        "replace the token, as the reason says",
         _WARNING,
     ),
     "KeySetUnavailable": Code(

@@ -13,6 +13,7 @@ from caserver.pki.checks import Check
 
 SIGNING = "signing"
 REVOKING = "RevocationUnfinished"
+_OF_MEMBERSHIP = {"NoLeader", "NotAVoter"}  # the other reasons of a follower have its name
 _CANNOT_SIGN = {"SigningFails", "CannotSignAsLeader", "KeyUnreachable", "ClockSkew", "CATrouble"}
 
 
@@ -45,7 +46,7 @@ def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tu
 
 def _problems_of(condition: Condition, *, is_named: bool) -> Iterator[Any]:
     for fault in condition.faults:
-        place = f"on {condition.server}: " if is_named and fault.code != "CannotSignAsLeader" else ""
+        place = f"on {condition.server}: " if is_named and fault.code in _OF_MEMBERSHIP else ""
         yield {"Code": fault.code, "Reason": place + fault.reason, "Lasted": fault.lasted}
 
 

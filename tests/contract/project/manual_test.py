@@ -85,7 +85,7 @@ def test_every_code_that_a_server_reports_is_declared() -> None:
 
     written -= set(FORMATS["vault"].keys)  # settings look like codes
 
-    assert sorted(written) == sorted(READY_CODES)
+    assert READY_CODES.keys() <= written <= CODES.keys()
 
 
 def test_every_further_code_has_a_rule_and_every_rule_a_code() -> None:

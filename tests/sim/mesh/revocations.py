@@ -20,12 +20,11 @@ from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
-from caserver.cli.ca.holders import SETTLE
 from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.flags import CommandFailed
 from caserver.client.client import ClientError, new_idempotency_key
-from caserver.health.holders import FINISHING_LEVEL
+from caserver.health.holders import FINISHING_LEVEL, SETTLE
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.commands import EndRevocation
