@@ -14,8 +14,7 @@ may gain the rights of the token. Each rule prevents one way to them:
 * **Requests of other origins are refused**, even with the secret. No answer has a CORS header, so a browser does not even send
   a foreign request with our header. Other pages can neither frame the page nor keep a handle of its window.
 * **Only the routes and parameters of the page are forwarded**, and none of the browser's headers but ``Idempotency-Key``. So a
-  session cannot get a leaf, a snapshot or a token. It can change the configuration of the CA if the token can, and read
-  the verdict of ``caserver status``.
+  session cannot get a leaf, a snapshot or a token. It can change the configuration of the CA if the token can.
 * **Another user can take the port after the command has ended**, or after an SSH tunnel has. That listener would get whatever an
   open page sends, such as the secrets in a new configuration. So the page keeps one request open, and stops for good when that
   request ends. It never asks for a token.
@@ -52,10 +51,12 @@ LINK_LIFETIME = 300  # seconds
 BODY_MAX = 512 << 10  # bytes
 FORWARDED_MAX = 32  # requests at a time; a browser opens six connections, but a reload abandons its blocking query
 SECRET_HEADER = "X-Caserver-Session"  # noqa: S105 - the name of the header
+CHECKS = "/v1/operator/checks"
 # Method and path -> the parameters that the page sends.
 ROUTES = {
     ("GET", "/v1/status/ready"): (),
     ("GET", "/v1/operator/autopilot/health"): ("stale",),
+    ("GET", CHECKS): (),
     ("GET", "/v1/operator/upgrade"): ("stale",),
     ("GET", "/v1/operator/audit"): ("limit",),
     ("GET", "/v1/acl/hosts/status"): ("stale", "search"),
@@ -98,7 +99,8 @@ class Gateway:
     ) -> None:
         """Several threads call ``reader`` for GET, and ``writer`` for PUT. ``on_open`` is called when a browser has used the link.
 
-        One thread at a time calls ``verdict``, which returns that of ``caserver status`` as JSON values, or raises CommandFailed.
+        ``verdict`` stands in for ``CHECKS`` if a server lacks that route. It returns JSON values, or raises CommandFailed.
+        One thread at a time calls it.
         """
         self._verdict = verdict
         self._checking = asyncio.Lock()
@@ -118,7 +120,6 @@ class Gateway:
         app.router.add_get("/ui/{name:[^/]*}", self._file)
         app.router.add_post("/session", self._open_session)
         app.router.add_get("/session", partial(self._in_session, self._stay_open), allow_head=False)
-        app.router.add_get("/verdict", partial(self._in_session, self._check), allow_head=False)
         for method, path in ROUTES:
             app.router.add_route(method, path, partial(self._in_session, self._forward))
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1, keepalive_timeout=60, auto_decompress=False)
@@ -197,7 +198,7 @@ class Gateway:
         finally:
             self._forwarded -= 1
 
-    async def _check(self, _request: web.Request) -> web.Response:
+    async def _check(self) -> web.Response:
         try:
             with self._counted():
                 async with self._checking:  # the context has the style of the command
@@ -216,7 +217,10 @@ class Gateway:
                 client, body = (self._reader, None) if method == "GET" else (self._writer, await request.read())
                 call = partial(client.call, method, path, query=dict(request.query), body=body, idempotency_key=key)
                 answer = await DetachedWorkers().run(call)
-        except UnexpectedResponse as exc:  # health and readiness have a document with their bad news
+        except UnexpectedResponse as exc:
+            if path == CHECKS and exc.status == HTTPStatus.NOT_FOUND:
+                return await self._check()
+            # Health and readiness have a document with their bad news.
             kind = "application/json" if exc.text.startswith("{") else "text/plain"
             return web.Response(status=exc.status, text=exc.text, content_type=kind)
         except ClientError as exc:

@@ -1,4 +1,4 @@
-"""Runs the checks of ``caserver status`` for the page of ``caserver ui``."""
+"""Judges for the page of ``caserver ui`` if the servers run release 0.4.0 or older, which cannot judge."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from http import HTTPStatus
 from typing import Any, cast
 
 from caserver.cli.api import API
-from caserver.cli.ca.verdict import Verdict
+from caserver.cli.ca.checkup import Checkup
 from caserver.client import Answer, Client, UnexpectedResponse
 from caserver.client.refusals import is_unknown_token
+from caserver.pki.checks import as_documents
 
 
 class _RemembersRefusals:
@@ -42,7 +43,15 @@ class PageVerdict:
         self._api.client = cast("Any", _RemembersRefusals(reader))
 
     def read(self) -> object:
-        """Run all checks; CommandFailed if no server answers."""
-        verdict = Verdict(self._api)
-        document = verdict.document()
-        return {"Headline": verdict.headline, **{name: document[name] for name in ("Verdict", "Checks", "Next")}}
+        """Return what ``/v1/operator/checks`` would answer; CommandFailed if no server answers."""
+        checkup = Checkup(self._api)
+        judgement = checkup.judge()
+        checks = [check for check in judgement.checks if check not in (checkup.clock, checkup.refusal)]
+        unread = {"the CA": checkup.refusal.result} if checkup.refusal else judgement.unread
+        judgement = judgement._replace(checks=checks, unread=unread)
+        return {
+            "Verdict": judgement.word,
+            "Headline": judgement.headline,
+            "Findings": as_documents(judgement.findings),
+            "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in unread.items()],
+        }

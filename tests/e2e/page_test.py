@@ -31,6 +31,8 @@ SERVICES = 40
 ROOTS = "/v1/connect/ca/roots"
 ROTATE = "/v1/connect/ca/rotate"
 REVOKE = "/v1/connect/ca/revoke"
+CHECKS = "/v1/operator/checks"
+WORKING = re.compile("^(Healthy|Working)")
 NEWEST = {"Cache-Control": "must-revalidate"}
 
 expect.set_options(timeout=15_000)
@@ -99,18 +101,19 @@ def test_the_page_forgets_the_token_at_logout(cluster: Cluster, browser: Browser
         expect(page.get_by_role("button", name="Log in")).to_be_visible()
 
 
-def test_the_headline_claims_no_more_than_the_page_has_checked(cluster: Cluster, browser: Browser) -> None:
+def test_the_head_shows_the_verdict_of_the_servers(cluster: Cluster, browser: Browser) -> None:
     node = cluster.nodes[1]
-    status = run_cli("status", "-format=json", f"-http-addr={node.url}", f"-token={MANAGEMENT}")
-    assert "does not serve HTTPS" in str(json.loads(status.stdout)["Checks"])  # the page does not check this
+    report = node.get(CHECKS, token=MANAGEMENT).json()
     with opened(browser, node) as page:
-        head = page.locator(".verdict")
-        expect(head).to_contain_text("is due in")
-        expect(head).not_to_contain_text(re.compile("healthy|action"))
-        expect(head.get_by_text("caserver status")).to_be_visible()
+        title = page.get_by_role("heading", level=1)
+        expect(title).to_have_text(report["Headline"].rstrip("."))
+        expect(title).to_have_class("warn")
+        expect(page.locator("[data-code]")).to_have_count(len(report["Findings"]))
+        expect(page.locator("[data-code=NotForProduction][data-severity=warning]")).to_contain_text(["not serve HTTPS"])
+        expect(page.locator("#lead")).to_contain_text("is due in")
 
         page.get_by_role("button", name="Log out").click()
-        expect(head.get_by_text("caserver status")).to_be_hidden()
+        expect(page.locator("[data-code]")).to_have_count(0)
 
 
 def test_services_can_be_searched(cluster: Cluster, browser: Browser) -> None:
@@ -122,16 +125,39 @@ def test_services_can_be_searched(cluster: Cluster, browser: Browser) -> None:
         expect(services.get_by_role("rowheader").first).to_have_text("service-30")
 
 
-def test_a_follower_shows_the_problems_that_only_the_leader_knows(cluster: Cluster, browser: Browser) -> None:
-    def degrade(route: Route) -> None:
-        problem = {"Code": "VaultUnavailable", "Reason": "Vault is sealed"}
-        route.fulfill(json={**route.fetch().json(), "Degraded": [problem]})
+def test_only_a_current_answer_gives_the_tone_also_for_an_unknown_code(cluster: Cluster, browser: Browser) -> None:
+    def answer(verdict: str, *findings: object) -> None:
+        document = {"Verdict": verdict, "Headline": verdict, "Findings": findings, "NotChecked": []}
+        page.route(f"**{CHECKS}", lambda route: route.fulfill(json=document))
+        let_time_pass(10)
+        expect(title).to_have_text(verdict)
 
-    with opened(browser, cluster.followers()[0]) as page:
-        page.route("**/v1/operator/autopilot/health*", degrade)
-        expect(page.get_by_role("heading", level=1)).to_have_text("Degraded")
-        expect(page.get_by_text("Vault is sealed.")).to_be_visible()
-        page.unroute_all(behavior="wait")
+    def let_time_pass(seconds: int) -> None:
+        page.clock.set_system_time(page.evaluate("Date.now()") / 1000 + seconds)
+
+    node = cluster.nodes[0]
+    finding = {"Code": "Later", "Name": "servers", "Result": f"{node.name} is <i>odd</i>", "Remedy": "look"}
+    with opened(browser, node) as page:
+        title = page.get_by_role("heading", level=1)
+        listed = page.locator("[data-code=Later]")
+        row = page.get_by_role("region", name="Servers").get_by_role("row", name=node.name)
+        for verdict, severity, tone in (("unknown", "pending", "warn"), ("problem", "failure", "bad")):
+            answer(verdict, finding | {"Severity": severity})
+            expect(listed).to_have_attribute("data-severity", severity)
+            expect(listed).to_contain_text("<i>odd</i>")
+            for element in (title, listed, row):
+                expect(element).to_have_class(tone)
+        answer("healthy")
+        expect(title).to_have_class("")
+
+        unanswered = list[Route]()
+        page.route(f"**{CHECKS}", lambda route: unanswered.append(route))  # noqa: PLW0108 - Playwright takes no builtin
+        with page.expect_request(f"**{CHECKS}"):
+            let_time_pass(120)
+        expect(title).to_have_text("Checking")
+        unanswered[0].fulfill(status=500, body="out of order")
+        expect(title).to_have_text("Unknown: could not check the CA")
+        expect(title).to_have_class("warn")
 
 
 def test_an_unfinished_upgrade_is_a_hint_beside_the_servers(cluster: Cluster, browser: Browser) -> None:
@@ -143,7 +169,7 @@ def test_an_unfinished_upgrade_is_a_hint_beside_the_servers(cluster: Cluster, br
         expect(servers).to_contain_text(f"cluster level {HIGHEST_LEVEL}")
         page.route("**/v1/operator/upgrade*", unfinished)
         expect(servers).to_contain_text("The upgrade is not finished.")
-        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is ready")
+        expect(page.get_by_role("heading", level=1)).to_have_text(WORKING)
         page.unroute_all(behavior="wait")
 
 
@@ -216,7 +242,7 @@ def test_a_token_without_the_permission_for_hosts_sees_the_features_in_use(clust
         expect(page.get_by_role("region", name="Hosts")).to_contain_text("needs the permission acl:read")
         expect(page.get_by_role("region", name="Audit")).to_contain_text("Set policy")
         expect(page.get_by_role("region", name="Audit")).not_to_contain_text("look")
-        expect(page.get_by_role("heading", level=1)).to_have_text("The CA is ready")
+        expect(page.get_by_role("heading", level=1)).to_have_text("Unknown: could not check the hosts")
 
         asked: list[str] = []
         page.on("request", lambda request: asked.append(request.url))
@@ -317,16 +343,18 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
     node, other = cluster.followers()
     with opened(browser, node) as page:
         title = page.get_by_role("heading", level=1)
-        expect(title).to_have_text("The CA is ready")
+        expect(title).to_have_text(WORKING)
         with failing_agent(other, tmp_path):
-            expect(title).to_have_text("1 holder fails")
-            expect(page.locator("#lead")).to_contain_text("service-39 on host shop-1: its command exec")
+            expect(title).to_contain_text("Not healthy: 1 problem")
+            expect(page.locator(".bad[data-code=HolderFails]")).to_contain_text(
+                "service-39 on host shop-1: its command exec"
+            )
             for name in ("Services", "Hosts"):  # the service is not on the first page
                 expect(page.get_by_role("region", name=name)).to_contain_text(re.compile("fails.*Correct the command"))
             check_accessibility(page)
 
             (tmp_path / "repaired").touch()
-            expect(title).to_have_text("The CA is ready", timeout=60_000)
+            expect(title).to_have_text(WORKING, timeout=60_000)
             expect(page.locator("main")).not_to_contain_text("Correct the command")
             expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 confirmed")
     assert (
@@ -417,7 +445,7 @@ def test_the_page_asks_for_the_withdrawal_until_it_is_done(tmp_path: Path, brows
             expect(title).to_have_text("Withdraw the compromised root")
             expect(page.locator("#lead code")).to_have_text(f"caserver roots withdraw {root}")
             node.put(f"/v1/connect/ca/withdraw?root={root}", token=MANAGEMENT).json()
-            expect(title).to_have_text("The CA is ready")
+            expect(title).to_have_text(WORKING)
             expect(page.locator("main")).not_to_contain_text(
                 "All renewals are automatic"
             )  # the root must be replaced one day
@@ -444,7 +472,7 @@ def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished
         with failing_agent(node, tmp_path) as agent, opened(browser, node) as page:
             title = page.get_by_role("heading", level=1)
             first = page.get_by_role("region").first
-            expect(title).to_have_text("1 holder fails")
+            expect(title).to_contain_text("Not healthy: 1 problem")
             node.put(f"{REVOKE}?all&finish&settle=0s", token=MANAGEMENT).json()
             expect(title).to_have_text("The revocation is blocked")
             expect(first.locator("[aria-current]")).to_contain_text("1. New root")
@@ -456,7 +484,7 @@ def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished
             expect(first).to_contain_text("150 holders are on vanished machines")
             expect(first.locator(".command").first).to_have_text("caserver revoke -continue -skip-away")
             for remedy in ("Correct the command", "Start its agent"):
-                expect(page.get_by_text(remedy)).to_have_count(1)
+                expect(page.get_by_text(remedy).filter(visible=True)).to_have_count(1)
             page.set_viewport_size({"width": 375, "height": 800})
             assert page.evaluate("document.documentElement.scrollWidth") == 375
             check_accessibility(page)
@@ -471,14 +499,14 @@ def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished
             node.put(f"{REVOKE}?finish", token=MANAGEMENT).json()
             (tmp_path / "repaired").touch()
             agent.reload()
-            expect(title).to_have_text("The CA is ready", timeout=60_000)
+            expect(title).to_have_text(WORKING, timeout=60_000)
 
 
 def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster, browser: Browser) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     with opened(browser, follower) as page:
         title = page.get_by_role("heading", level=1)
-        expect(title).to_have_text("The CA is ready")
+        expect(title).to_have_text(WORKING)
 
         assert follower.put(ROTATE, token=MANAGEMENT).status == 200
         expect(title).to_have_text("Rotation in progress")
@@ -490,7 +518,7 @@ def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster
         expect(rotation.locator(".key")).not_to_have_text(share)
 
         cluster.kill(leader)
-        expect(title).to_have_text(f"{leader.name} is unhealthy")
+        expect(page.locator("[data-code=ServerUnreachable]")).to_contain_text(f"{leader.name} is down")
         expect(page.get_by_role("region", name="Servers")).to_contain_text("2 of 3 healthy")
         expect(page.get_by_role("region", name="Servers").get_by_role("cell", name="leader")).to_be_visible()
         unchecked = f"Not checked: HTTPS certificates of {leader.name}"

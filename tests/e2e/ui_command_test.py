@@ -26,12 +26,14 @@ from tests.testkit.processes.cluster import (
     MANAGEMENT,
     ROOT,
     Cluster,
+    Node,
     agent_command,
     dies_with_us,
     free_ports,
     run_cli,
     wait_for,
 )
+from tests.testkit.processes.other_releases import FORMER, installed, prefix
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 
@@ -137,7 +139,7 @@ def test_the_guide_opens_the_page_and_the_token_stays_in_the_command(site, brows
         )
         page.goto(ui.link)
         expect(title(page)).to_have_text(VERDICT)
-        expect(page.locator("#lead")).to_contain_text("writes no automatic backups")
+        expect(page.locator("#checks")).to_contain_text("writes no automatic backups")
         expect(page.get_by_role("button", name=re.compile("Log (in|out)"))).to_be_hidden()
 
         configuration = page.get_by_role("region", name="Configuration")
@@ -198,20 +200,32 @@ def test_a_wrong_token_is_reported_in_the_terminal(site, capsys: pytest.CaptureF
     assert "Cannot open the page: the servers do not know your token" in capsys.readouterr().err
 
 
-def test_the_checks_for_the_page_do_not_repeat_a_refused_request(site, browser: Browser, tmp_path: Path) -> None:
+@pytest.fixture(params=["this release", "a release that cannot judge"])
+def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    if request.param == "this release":
+        yield request.getfixturevalue("site")[0].leader()
+        return
+    with Cluster(tmp_path_factory.mktemp("older"), ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
+        cluster.nodes[0].prefix = prefix(installed(FORMER, tmp_path_factory.mktemp("former")))
+        yield cluster.start_ready().leader()
+
+
+def test_the_checks_for_the_page_do_not_repeat_a_refused_request(node: Node, browser: Browser, tmp_path: Path) -> None:
     def refusals() -> list[object]:
         entries = node.get("/v1/operator/audit?limit=200", token=MANAGEMENT).json()["Entries"]
         return [entry for entry in entries if not entry["Allowed"]]
 
-    node = site[0].leader()
     node.put("/v1/acl/policy", {"Name": "look", "Rules": 'operator = "read"'}, token=MANAGEMENT).json()
     token = node.put("/v1/acl/token", {"Policies": [{"Name": "look"}]}, token=MANAGEMENT).json()["SecretID"]
     shell = {"CASERVER_HTTP_ADDR": node.url, "CASERVER_HTTP_TOKEN": token}
     with closing(Running(tmp_path, shell)) as ui, opened(browser, ui.link) as page:
         expect(title(page)).to_have_text("Unknown: could not check the hosts")
+        expect(page.locator("[data-code=NotForProduction][data-severity=warning]").first).to_be_visible()
+        expect(page.locator("[data-unchecked]")).to_contain_text("the token lacks acl:read")
+        expect(page.get_by_role("region", name="Hosts")).to_contain_text("needs the permission")
         before = refusals()
 
-        again = page.evaluate("import('./api.js').then(({ ask }) => ask('/verdict'))")
+        again = page.evaluate("import('./api.js').then(({ ask }) => ask('/v1/operator/checks'))")
 
         assert (again["data"]["Verdict"], bool(before), refusals()) == ("unknown", True, before)
 

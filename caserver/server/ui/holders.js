@@ -1,12 +1,13 @@
-// Holders that fail or would break, in the words of the servers. The head and three sections show them.
+// Holders that fail or would break, in the words of the servers. Three sections show them.
 
 import { serverTime } from './api.js';
 import { column, h, table } from './dom.js';
-import { DAY, advice, relative, sentence, stamp, withCode } from './words.js';
+import { toneOfCode, toneOfSubject } from './findings.js';
+import { advice, relative, sentence, stamp, withCode } from './words.js';
 
-/** A holder that breaks within a day is as bad as one that fails; the alerts draw the same line. */
-export const toneOf = ({ IsFailing, IsAtRisk, BreaksAt }) =>
-  (IsFailing || (IsAtRisk && Date.parse(BreaksAt) - serverTime() < DAY) ? 'bad' : IsAtRisk && 'warn');
+/** The findings name only the first holders, and count the others that fail. */
+export const toneOf = ({ Service, Holder, IsFailing }) =>
+  (IsFailing ? toneOfCode('HolderFails') : toneOfSubject('holders', `${Service} on ${Holder}: `));
 
 /** What follows unless the holder moves; empty if nothing does. */
 export function riskOf({ Risk, BreaksAt }) {

@@ -2,7 +2,8 @@
 
 import { hasToken } from './api.js';
 import { $, answer, column, fill, h, settled, table } from './dom.js';
-import { explainer, presence } from './holders.js';
+import { toneOfCode } from './findings.js';
+import { explainer, presence, toneOf } from './holders.js';
 import { isRevoking, load, seen, setPath } from './live.js';
 import { isBlocker } from './revocation.js';
 import { count, plural, withCode } from './words.js';
@@ -35,7 +36,8 @@ export function drawHosts() {
   const explained = explainer();
   const counted = (number, words, tone) => number > 0 && h('span', { class: tone }, `${count(number)} ${words}`);
   fill('hosts',
-    answer(count(found.Joined), counted(found.Failing, 'failing', 'bad'), counted(found.Away, 'away', 'warn'),
+    answer(count(found.Joined), counted(found.Failing, 'failing', toneOfCode('HolderFails')),
+      counted(found.Away, 'away', toneOfCode('HostsAway')),
       counted(found.Vanished, 'vanished'), counted(found.Gone, 'gone'), found.Unknown !== 0 && counted(found.Silent, 'silent'),
       counted(found.Shared, 'with a copied key'), found.JoinTokens > 0 && plural(found.JoinTokens, 'open join string')),
     [listed.length > 0 && table('Hosts', columns, listed.map((host) => row(host, explained))),
@@ -56,7 +58,7 @@ function row(host, explained) {
     latest?.Label && latest.Label !== Name && `calls itself ${latest.Label}`, Principal && 'joined with a JWT'];
   return h('tr', null,
     h('th', { scope: 'row', title: ID }, Name || Description || ID.split('-')[0], h('small', null, facts.filter(Boolean).join(', '))),
-    h('td', null, isShared && h('p', { class: 'warn' }, `One key is used on ${Machines.map(({ Address }) => Address).join(', ')}.`),
+    h('td', null, isShared && h('p', { class: toneOfCode('HostKeyShared') }, `One key is used on ${Machines.map(({ Address }) => Address).join(', ')}.`),
       reports(host, explained)),
     h('td', { class: 'n' }, presence(host)));
 }
@@ -76,7 +78,7 @@ function reports({ Services, Problems = [], Confirmed = [], Written = [] }, expl
 }
 
 function problem(holder, explained) {
-  if (isBlocker(holder)) return h('span', { class: holder.IsFailing ? 'bad' : 'warn' }, 'blocks the revocation');
+  if (isBlocker(holder)) return h('span', { class: toneOf(holder) }, 'blocks the revocation');
   if (holder.IsFailing) return explained(holder, 'failing');
   return holder.Reason === 'Moving' ? `behind: ${holder.Problem}` : explained(holder, 'behind');
 }

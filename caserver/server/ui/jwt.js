@@ -1,6 +1,7 @@
 // Section "JWT-SVIDs": the settings of their issuer, and its keys.
 
 import { $, answer, column, fill, h, table } from './dom.js';
+import { toneOfCode } from './findings.js';
 import { seen } from './live.js';
 import { advice, duration, goDuration, relative, stamp, withCode } from './words.js';
 
@@ -22,7 +23,7 @@ export function drawJWT() {
     h('dl', null, settings.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)))),
     table('Keys of JWT-SVIDs', ['Key', 'Use', column('Since', 'n')], issuer.Keys.slice(0, KEYS_MAX).map(row)),
     more > 0 && h('p', { class: 'soft note' }, `Further keys that only verify: ${more}.`),
-    issuer.Warnings.map((text) => h('p', { class: 'warn note' }, withCode(advice(text)))),
+    issuer.Warnings.map((text) => h('p', { class: `note ${toneOfCode('JWTIssuerLost')}` }, withCode(advice(text)))),
   ]);
 }
 

@@ -13,7 +13,12 @@ const AUDIT_ENTRIES = 200; // all that the leader keeps: automatic ones must not
 const WAIT = IS_LOCAL ? 5 : 30;
 const PAUSE = 1e3; // after a failure
 const PULSE = 5e3; // between two looks at what has no index
-const VERDICT_PULSES = 6; // the checks of `caserver status` cost many requests
+const GLANCE = 250; // between two looks at whether the checks are due
+const CHECKS_PAUSE_MAX = 30e3;
+const CHECKS_PAUSE_PER_ITEM = 5; // for each host and service, because the checks walk through them
+const CHECKS_HASTE = 5; // after a change, the pause is so many times shorter
+const CHECKS_AGE_MAX = 60e3;
+const CHECKS_LEVEL = 5; // below it, `caserver ui` may have to run the checks itself, with many requests
 const REVOCATION_LEVEL = 5;
 const REFUSED = 403, SERVER_ERROR = 500;
 
@@ -31,7 +36,6 @@ export const isRevoking = () => Boolean(seen.status?.data?.Revoking
   || (seen.revocation?.data?.Finishes && seen.revocation.data.RootIDs.length));
 
 const paths = {
-  verdict: () => IS_LOCAL && '/verdict', // of `caserver status`
   revocation: () => hasRevocationRoute() && hasLeader() && '/v1/connect/ca/revocation',
   holders: () => hasRevocationRoute() === false && isRevoking() && ofLeader('/v1/connect/ca/holders'),
   ready: () => '/v1/status/ready',
@@ -66,6 +70,20 @@ export const contact = () => ({ lastAnswer, isLost });
 /** Whether most of the page is hidden because nobody has logged in. */
 export const needsLogin = () => seen.status?.status === REFUSED && !hasToken();
 
+/** The answer of the servers' checks; null unless it is current. "Healthy" also ends with any change of the situation. */
+export function checked() {
+  const last = seen.checks;
+  if (!last?.data || isLost || !seen.status?.data || Date.now() - last.at > CHECKS_AGE_MAX) return null;
+  return last.data.Verdict === 'healthy' && last.situation !== situation() ? null : last.data;
+}
+
+/** The facts in other parts whose change suggests a new verdict. */
+function situation() {
+  const { Leader, Indexes, Failing, AtRisk } = seen.status.data;
+  const codes = ['ready', 'health'].flatMap((part) => seen[part]?.data?.Degraded ?? []).map(({ Code }) => Code);
+  return JSON.stringify([Leader, Indexes.Roots, Failing > 0, AtRisk > 0, isRevoking(), codes, seen.health?.data?.Healthy === false]);
+}
+
 /** Set the path of a part whose query changes, such as a search. */
 export const setPath = (part, path) => { paths[part] = path; };
 
@@ -77,12 +95,6 @@ export function load(...parts) {
   }
 }
 
-/** Read a part again, and show no earlier answer meanwhile. */
-export function renew(part) {
-  seen[part] = { number: ++requests };
-  load(part);
-}
-
 /** Request a part and keep the answer, unless the page is restarted meanwhile. Return null if there is none. */
 async function receive(part, path, timeout) {
   const { signal } = restarting, number = ++requests;
@@ -92,8 +104,7 @@ async function receive(part, path, timeout) {
   } catch {
     if (signal.aborted) return null;
   }
-  if (part !== 'verdict') isLost = answer === null; // its many requests may time out while a server answers
-  else if (!answer?.ok) delete seen.verdict;
+  isLost = answer === null;
   if (answer) lastAnswer = Date.now();
   if (answer && !(seen[part]?.number > number)) { // answers can overtake each other
     // Health and readiness have a document with status 429 or 503, too: bad news.
@@ -122,7 +133,7 @@ export async function follow(whenChanged) {
   ended.addEventListener('abort', restart);
   while (!ended.aborted) {
     load('ready', 'token');
-    await Promise.all([followStatus(restarting.signal), followPulse(restarting.signal)]);
+    await Promise.all([followStatus(restarting.signal), followPulse(restarting.signal), followChecks(restarting.signal)]);
   }
 }
 
@@ -154,20 +165,51 @@ async function followStatus(signal) {
 }
 
 async function followPulse(signal) {
-  for (let pulse = 1; !signal.aborted; pulse++) {
+  while (!signal.aborted) {
     await pause(PULSE, signal);
     await isVisible();
     load('ready', ...(seen.status?.data ? ['health', 'upgrade', 'audit', ...inUse()] : ['roots']));
     if (seen.status?.data?.Leader) load('forecast'); // it depends on the time and on the provider, too
     if (isRevoking() || !(seen.revocation?.status < SERVER_ERROR)) load('revocation', 'holders');
-    if (pulse % VERDICT_PULSES === 0) load('verdict');
   }
+}
+
+async function followChecks(signal) {
+  while (!signal.aborted) {
+    if (areChecksDue()) await receiveChecks(signal);
+    await pause(GLANCE, signal);
+    await isVisible();
+  }
+}
+
+function areChecksDue() {
+  const last = seen.checks;
+  if (!seen.status?.data || last?.status === REFUSED) return false; // the audit trail would list each refusal
+  if (!last) return true;
+  const items = seen.upgrade?.data?.Level < CHECKS_LEVEL ? Infinity : seen.status.data.Services + (seen.hosts?.data?.Joined ?? 0);
+  const usual = Math.min(CHECKS_PAUSE_MAX, Math.max(PULSE, items * CHECKS_PAUSE_PER_ITEM));
+  return Math.abs(Date.now() - last.at) >= (last.situation === situation() ? usual : usual / CHECKS_HASTE);
+}
+
+/** Unlike other parts, a verdict does not outlast a failed request. The checks may time out while the server answers. */
+async function receiveChecks(signal) {
+  const before = situation();
+  const answer = await ask('/v1/operator/checks', { signal }).catch(() => ({ text: 'the checks got no answer; trying again' }));
+  if (signal.aborted) return;
+  const data = answer.ok ? answer.data : null;
+  const fault = data ? '' : answer.text.split('\n')[0] || `the checks failed with status ${answer.status}`;
+  seen.checks = { data, fault, status: answer.status, at: Date.now(), situation: before };
+  changed();
 }
 
 function pause(ms, signal) {
   return new Promise((resolve) => {
-    setTimeout(resolve, ms);
-    signal.addEventListener('abort', resolve, { once: true });
+    const end = () => {
+      signal.removeEventListener('abort', end);
+      resolve();
+    };
+    setTimeout(end, ms);
+    signal.addEventListener('abort', end);
   });
 }
 

@@ -1,10 +1,11 @@
 // The page at /ui/: follows the server with its HTTP API and draws what it says.
 //
-// live.js keeps the latest answers, verdict.js sums them up, and every section has a file of its own.
+// live.js keeps the latest answers, verdict.js words the headline, and every section has a file of its own.
 
 import { drawAudit } from './audit.js';
 import { drawConfiguration, startConfiguration } from './configuration.js';
 import { $, fill, h, patch } from './dom.js';
+import { findings } from './findings.js';
 import { drawHosts, startHosts } from './hosts.js';
 import { contact, follow, isRevoking, needsLogin, seen } from './live.js';
 import { drawJWT } from './jwt.js';
@@ -18,7 +19,7 @@ import { drawServers } from './servers.js';
 import { drawServices, startServices } from './services.js';
 import { ended } from './session.js';
 import { drawUpcoming } from './upcoming.js';
-import { checks, verdict } from './verdict.js';
+import { verdict } from './verdict.js';
 import { MINUTE, command, respelled, withCode } from './words.js';
 
 // Section: the part of the API that it shows, and its function
@@ -58,7 +59,7 @@ function drawHead() {
   $('title').className = tone;
   patch($('title'), title);
   patch($('lead'), withCode(lead), commands.map(command));
-  patch($('checks'), checks(title));
+  patch($('checks'), findings(title));
   patch($('announcement'), title);
   patch($('place'), status && `${status.Datacenter}, server ${status.Node}`);
   patch($('connection'), contact().isLost || ended.aborted ? 'Disconnected' : contact().lastAnswer > 0 && 'Live');

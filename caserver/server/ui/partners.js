@@ -2,11 +2,14 @@
 
 import { serverTime } from './api.js';
 import { $, answer, column, fill, h, table } from './dom.js';
+import { toneOfCode } from './findings.js';
 import { lastContact } from './holders.js';
 import { seen } from './live.js';
 import { count, date, plural, respelled, some } from './words.js';
 
 const SHOWN = 15;
+const STALE = 'PartnerBundleStale';
+const BEHIND = 'PartnerBehind';
 const KINDS = { caserver: 'caserver', file: 'bundle from a file' }; // the other profiles are endpoints
 const LIST = 'caserver connect ca partner list', EXPORT = 'caserver connect ca partner export';
 
@@ -21,7 +24,7 @@ export function drawPartners() {
   if (!partners.length) return;
   const columns = ['Trust domain', 'State', column('Our services', 'far'), column('Last good fetch', 'n')];
   fill('partners',
-    answer(count(partners.length), outdated > 0 && h('span', { class: 'warn' }, `${count(outdated)} not up to date`)),
+    answer(count(partners.length), outdated > 0 && h('span', { class: toneOfCode(STALE, BEHIND) }, `${count(outdated)} not up to date`)),
     [table('Partners', columns, partners.slice(0, SHOWN).map(row)), partners.length > SHOWN
       && h('p', { class: 'soft note' }, h('code', null, respelled(LIST)), ` shows the other ${count(partners.length - SHOWN)}.`)]);
 }
@@ -31,14 +34,14 @@ function row(partner) {
   const end = ExpiresAt && `${hasExpired(partner) ? 'expired' : 'valid until'} ${date(Date.parse(ExpiresAt))}`;
   return h('tr', null,
     h('th', { scope: 'row' }, TrustDomain, h('small', null, KINDS[Profile] ?? 'SPIFFE bundle endpoint')),
-    h('td', null, state(partner), error && h('p', { class: 'warn' }, 'the last fetch failed', h('small', null, respelled(error))),
-      h('small', { class: hasExpired(partner) && 'bad' }, `We trust ${plural(Roots.length, 'root')} of this partner`, end && `, ${end}`)),
+    h('td', null, state(partner), error && h('p', { class: toneOfCode(STALE) }, 'the last fetch failed', h('small', null, respelled(error))),
+      h('small', { class: hasExpired(partner) && toneOfCode(STALE) }, `We trust ${plural(Roots.length, 'root')} of this partner`, end && `, ${end}`)),
     h('td', { class: 'far' }, some(Services, Services.length) || 'none'),
     h('td', { class: 'n' }, Profile === 'file' ? 'not fetched' : FetchedAt ? lastContact(FetchedAt) : 'unknown'));
 }
 
 function state({ TrustsUs, Behind }) {
-  if (Behind.length) return h('span', { class: 'warn' }, `behind: it ${Behind.join(' and ')}`);
+  if (Behind.length) return h('span', { class: toneOfCode(BEHIND) }, `behind: it ${Behind.join(' and ')}`);
   if (TrustsUs === null) return 'cannot confirm our roots';
   return TrustsUs ? 'has confirmed our roots' : 'has not added us as a partner';
 }

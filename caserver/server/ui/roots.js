@@ -3,6 +3,7 @@
 import { serverTime } from './api.js';
 import { certificate } from './certificate.js';
 import { answer, column, fill, h, table } from './dom.js';
+import { toneOfCode } from './findings.js';
 import { seen } from './live.js';
 import { seal } from './seal.js';
 import { date, duration, relative, stamp } from './words.js';
@@ -22,7 +23,7 @@ function rootRow(root, roots) {
   return h('tr', null,
     h('th', { scope: 'row', title: root.subject }, seal(root), shortName(root.subject), h('small', { class: 'mono' }, root.ID)),
     h('td', null, root.issuer === root.subject ? 'self-signed' : issuer(root, roots)),
-    h('td', null, root.Active ? 'active' : 'trusted', status?.DistrustedAt && h('b', { class: 'bad' }, ', but compromised'),
+    h('td', null, root.Active ? 'active' : 'trusted', status?.DistrustedAt && h('b', { class: toneOfCode('RootDistrusted', 'RevocationUnfinished') }, ', but compromised'),
       !root.Active && status?.RemovedAt && h('small', null, 'until ', date(Date.parse(status.RemovedAt)))),
     expiry(root.notAfter));
 }

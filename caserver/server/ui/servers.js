@@ -2,6 +2,7 @@
 
 import { serverTime } from './api.js';
 import { answer, column, fill, h, table } from './dom.js';
+import { toneOfCode, toneOfSubject } from './findings.js';
 import { seen } from './live.js';
 import { SECOND, advice, duration, goDuration, plural, relative, stamp, withCode } from './words.js';
 
@@ -25,14 +26,14 @@ function backups() {
   if (!own.Enabled) return h('p', { class: 'soft note' }, `Automatic backups are off on ${node}.`);
   const fails = seen.ready?.data?.Degraded?.some(({ Code, Reason }) => Code === 'BackupOverdue' && Reason.startsWith(`${node} `));
   const at = Date.parse(own.LastAt), last = own.LastAt ? [stamp(at), `, ${relative(Math.min(at, serverTime() - 1))}`] : 'none yet';
-  return h('p', { class: `note ${fails ? 'warn' : 'soft'}` },
+  return h('p', { class: `note ${fails ? toneOfCode('BackupOverdue') : 'soft'}` },
     fails ? `Automatic backups fail on ${node}. Last good one: ` : `Last automatic backup on ${node}: `, last, '.');
 }
 
 function row(server, last) {
   const role = server.Leader ? 'leader' : server.Voter ? 'follower' : 'not a voter yet';
   const lag = last - server.LastIndex;
-  return h('tr', { class: !server.Healthy && 'warn' },
+  return h('tr', { class: toneOfSubject('servers', `${server.Name} `) },
     h('th', { scope: 'row' }, server.Name, ' ', h('span', { class: 'soft far' }, server.Address)),
     h('td', null, role),
     h('td', null, server.Leader ? '' : contact(goDuration(server.LastContact))),

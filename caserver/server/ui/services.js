@@ -3,6 +3,7 @@
 import { serverTime } from './api.js';
 import { lifetime } from './charts.js';
 import { $, answer, column, fill, h, patch, settled, table } from './dom.js';
+import { toneOfCode } from './findings.js';
 import { problemTable } from './holders.js';
 import { load, seen, setPath } from './live.js';
 import { isBlocker } from './revocation.js';
@@ -36,7 +37,7 @@ export function drawServices() {
   fill('services',
     found.Total
       ? answer(count(found.Total), status && plural(status.Leaves, 'leaf', 'leaves'),
-        found.Failing > 0 && h('span', { class: 'bad' }, plural(found.Failing, 'failing holder')),
+        found.Failing > 0 && h('span', { class: toneOfCode('HolderFails') }, plural(found.Failing, 'failing holder')),
         found.Truncated && 'the oldest leaves are not listed',
         denied.length > 0 && `${denied.length > NAMED ? count(denied.length) : denied.join(', ')} denied`)
       : answer('None yet'),
@@ -85,7 +86,7 @@ function row(leaf, roots, several) {
   const renewed = root && !root.Active && moved > serverTime() ? Math.min(usual, moved) : usual;
   return h('tr', null,
     h('th', { scope: 'row' }, leaf.Service,
-      leaf.Failing > 0 && h('small', { class: 'bad' }, plural(leaf.Failing, 'failing holder')),
+      leaf.Failing > 0 && h('small', { class: toneOfCode('HolderFails') }, plural(leaf.Failing, 'failing holder')),
       leaf.HoldersBehind > 0 && h('small', null, `behind: ${some(leaf.Behind.map(({ Holder }) => Holder), leaf.HoldersBehind)}`),
       leaf.HoldersUnknown && h('small', null, 'some holders are unknown')),
     h('td', { class: 'far' }, count(leaf.Leaves)),

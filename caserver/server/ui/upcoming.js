@@ -3,17 +3,11 @@
 import { serverTime } from './api.js';
 import { timeAxis, timeline } from './charts.js';
 import { answer, column, fill, h, table } from './dom.js';
+import { toneOfSubject } from './findings.js';
 import { seen } from './live.js';
 import { MINUTE, duration, relative, respelled, stamp } from './words.js';
 
 const isDue = (event) => !event.Automatic && Date.parse(event.ActAt) <= serverTime();
-
-/** `bad`: failed or expired; `warn`: somebody must act soon. Former roots may expire. */
-export function urgency(event) {
-  if (event.Problem) return 'bad';
-  if (!event.Urgent) return '';
-  return Date.parse(event.ExpiresAt) <= serverTime() ? 'bad' : 'warn';
-}
 
 export function drawUpcoming() {
   const { Events: events, UncheckedServers: unchecked } = seen.forecast.data;
@@ -38,7 +32,8 @@ function summary(next) {
 const action = ({ Action, Automatic }) => (Automatic ? `caserver will ${Action.charAt(0).toLowerCase()}${Action.slice(1)}` : Action);
 
 function row(event) {
-  const act = Date.parse(event.ActAt), end = Date.parse(event.ExpiresAt), tone = urgency(event);
+  const act = Date.parse(event.ActAt), end = Date.parse(event.ExpiresAt);
+  const tone = toneOfSubject('expiry', `${event.Subject} expires`);
   return h('tr', { class: tone },
     h('th', { scope: 'row' }, event.Subject, h('small', null, respelled(event.Problem || action(event)))),
     h('td', { class: 'track' }, timeline(act, end, `${tone} ${event.Automatic ? 'automatic' : 'manual'}`)),

@@ -112,7 +112,7 @@ async def test_a_link_expires_and_a_new_link_ends_the_former_one(rig):
 
 
 async def test_without_the_secret_no_server_is_called(rig):
-    for method, path in [*ROUTES, ("GET", "/session"), ("GET", "/verdict")]:
+    for method, path in [*ROUTES, ("GET", "/session")]:
         for wrong in ("", rig.secret[:-1], rig.code()):
             assert (await rig.send(method, path, wrong)).status == 401
 
