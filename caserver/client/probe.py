@@ -19,6 +19,7 @@ from caserver.pki.tls import certificate_requests, presented_chain, probing_cont
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
 _SSL_REQUEST = struct.pack(">II", 8, 80877103)  # PostgreSQL begins TLS after this message, and its answer "S"
+_CORK = getattr(socket, "TCP_CORK", None)  # of Linux; it holds writes back for 0.2 s, and sends them together
 _HUNG_UP = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionResetError)
 
 
@@ -67,7 +68,9 @@ class Probe:
                 return other
         return found
 
-    def _attempt(self, context: ssl.SSLContext, server_name: str, *, waits: bool, is_postgresql: bool) -> Handshake:
+    def _attempt(
+        self, context: ssl.SSLContext, server_name: str, *, waits: bool, is_postgresql: bool, is_corked: bool = False
+    ) -> Handshake:
         requests = certificate_requests(context)
         try:
             with socket.create_connection(self._address, _TIMEOUT) as plain:
@@ -75,6 +78,8 @@ class Probe:
                     plain.sendall(_SSL_REQUEST)
                     if plain.recv(1) != b"S":
                         raise ConnectionResetError("the server refuses the TLS request of PostgreSQL")
+                if is_corked and _CORK:
+                    plain.setsockopt(socket.IPPROTO_TCP, _CORK, 1)
                 name = server_name.removesuffix(".")  # a server that chooses its certificate by name knows no dot
                 connection = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
         except OSError as exc:
@@ -92,7 +97,19 @@ class Probe:
             if error is None:
                 with contextlib.suppress(OSError, ValueError):
                     connection.unwrap()  # servers log a connection that just breaks off
-            return found
+            if is_corked or not (requests and found.has_hung_up and _has_unread_bytes(connection)):
+                return found
+        # OpenSSL sends a long chain before it signs. If the server refuses it meanwhile, our next write fails, and OpenSSL
+        # never reads the alert. So try again, and send chain and signature together.
+        return self._attempt(context, server_name, waits=waits, is_postgresql=is_postgresql, is_corked=True)
+
+
+def _has_unread_bytes(connection: ssl.SSLSocket) -> bool:
+    """Return whether the server has sent bytes that TLS has not read."""
+    connection.settimeout(0)
+    with contextlib.suppress(OSError):
+        return bool(socket.socket.recv(connection, 1))
+    return False
 
 
 def _despite_stale_error(step: Callable[[], object]) -> object:
