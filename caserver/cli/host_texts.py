@@ -22,6 +22,7 @@ _WORDS = {
     "cloned": (Colour.WARNING, "several machines use the key of the host."),
     "silent": (Colour.WARNING, "the host has not logged in for more than an hour."),
     "behind": (Colour.WARNING, "the host has not confirmed the latest change of its certificates."),
+    "waiting": (Colour.WARNING, "the servers know no leaf of the host. If that lasts, read the log of its agent."),
     "left": (
         Colour.GOOD,
         "its agent has reported a shutdown. The host ends by itself, unless the machine starts again.",
@@ -117,6 +118,7 @@ def _state(host: Document, now: datetime | None) -> str:
         "cloned": len(host.get("Machines", ())) > 1,
         "silent": host.get("Presence", "unknown") == "unknown" and silence > _SILENT_AFTER,
         "behind": bool(host.get("Problems")),
+        "waiting": host.get("LacksLeaf", False),
         "ok": host.get("Presence", "connected") == "connected",
     }
     return next((state for state, is_so in applies.items() if is_so), "")

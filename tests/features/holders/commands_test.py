@@ -8,7 +8,8 @@ import pytest_asyncio
 from caserver.cli.ca.follow import follow, is_done
 from caserver.cli.ca.revoke_watch import Watch
 from caserver.pki.host_proof import make_proof
-from tests.contract.revoking import new_key, read
+from tests.contract.acl_world import put
+from tests.contract.revoking import REPORT, Agent, new_key, read
 from tests.features.hosts import commands_test as hosts_test
 from tests.features.machines import rig as machines
 from tests.testkit.rigs.led_fleet import led_fleet
@@ -130,3 +131,26 @@ async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skippe
     assert (f"Holder that {title}" in result, result.count("off-1"), result.count(VANISHED)) == (True, 1, 1)
     assert result.endswith("caserver holders -wait -skip-away") == (title == "is behind")
     assert "Finished" in await run("holders -wait -skip-away")
+
+
+@pytest.mark.parametrize(("service", "state"), [("web", "ok"), ("billing", "failing")])
+async def test_a_machine_is_not_ok_without_a_leaf(world, run, service, state):
+    async def shown():
+        return next(line.split()[3] for line in (await run("hosts")).splitlines() if line.startswith("cloud-new "))
+
+    _, token, _ = await machines.joined(world, "new")
+    assert await shown() == "waiting"
+
+    await Agent(world, service, token, configured=(service,)).follow()
+    if state == "failing":
+        refused = {
+            "Service": service,
+            "ExpiresAt": 0,
+            "Roots": [],
+            "Path": [],
+            "Confirmed": False,
+            "Verified": False,
+            "Obstacle": "NoLeaf",
+        }
+        await put(world, REPORT, {"Reporter": "0" * 16, "Services": [refused], "Configured": [service]}, token)
+    assert await shown() == state

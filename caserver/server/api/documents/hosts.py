@@ -120,6 +120,9 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
     presence: Annotated[str, Meta(description="In lists: connected, away, gone or unknown.")] = ""
     away_since: datetime | None = None
+    lacks_leaf: Annotated[
+        bool, Meta(description="In lists: it is connected, but no leaf or report of it is known.")
+    ] = False
     ephemeral: Annotated[bool, Meta(description="Its machine may vanish, and the host then ends with its leaves.")] = (
         False
     )

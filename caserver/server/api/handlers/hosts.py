@@ -93,11 +93,13 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     if host.expires_at is not None:  # a join token
         return HostAnswer.of(host)
     seen = survey.presence_of(host, epoch_seconds(node.clock))
-    contact = max(host.proved_at, seen.last_at, node.surveyor.last_contact(host.id))
+    as_holder = node.surveyor.last_contact(host.id)
+    contact = max(host.proved_at, seen.last_at, as_holder)
     return replace(
         HostAnswer.of(host),
         last_contact=instant(contact) if contact else None,
         presence=seen.presence,
+        lacks_leaf=seen.presence is Presence.CONNECTED and not as_holder,
         unverified=tuple(sorted(node.surveyor.unverified(host.id))),
         away_since=instant(seen.last_at) if seen.presence is Presence.AWAY else None,
         problems=Straggler.all_of(survey, survey.by_host.get(host.id, ())),
