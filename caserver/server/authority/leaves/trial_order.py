@@ -12,6 +12,7 @@ from caserver.pki.dns_names import common_name, dns_names
 from caserver.pki.keys import public_key_der
 from caserver.pki.serials import SERIAL_BYTES, serial_from
 from caserver.server.authority.ca_keys import Issuer
+from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.ports import SigningOrder
 from caserver.server.state.machine.ledger import BACKDATED
 
@@ -21,7 +22,7 @@ _NAME = "trial"
 def trial_order(issuer: Issuer, now: int) -> SigningOrder:
     """Return a new order for ``issuer``."""
     entropy = SystemEntropy()  # nothing keeps these values, so a trial must not shift the numbers of a seeded run
-    key = entropy.private_key("ec", 256)
+    key = SignOnlyKey.generate(entropy, "ec", 256).signer
     uri = f"spiffe://{issuer.trust_domain}/caserver/{_NAME}"
     return SigningOrder(
         spiffe_uri=uri,
