@@ -1,0 +1,128 @@
+"""One thing breaks at a time. Commands, page and metric give one severity, and the printed remedy ends the finding."""
+
+import json
+import re
+import shutil
+import signal
+
+import pytest
+
+from tests.testkit.builders import jwts
+from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.programs.browser import CHROMIUM
+from tests.testkit.programs.vault_cluster import needs_haproxy
+from tests.testkit.trials.health_site import POLICY, health_site
+
+pytestmark = [
+    pytest.mark.timeout(400),
+    pytest.mark.slow,
+    pytest.mark.program,
+    pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium"),
+    needs_haproxy,
+]
+
+
+@pytest.fixture(scope="module")
+def running_site(openbao, tmp_path_factory):
+    with health_site(tmp_path_factory.mktemp("health"), openbao) as site:
+        site.require_failures()
+        yield site
+
+
+@pytest.fixture
+def site(running_site):
+    """Each test ends with its remedy, after which no signal may show a failure."""
+    yield running_site
+    running_site.require_failures()
+    assert running_site.signs()
+
+
+def test_a_host_that_cannot_reload(site):
+    site.reload_fails.touch()
+    site.type("caserver services renew web")
+
+    assert re.search(r"web on host web-1: .* -> .*command", site.require_failures("HolderFails"))
+
+    site.reload_fails.unlink()
+
+
+def test_a_policy_that_does_not_allow_signing(site):
+    broken = "\n".join(line for line in POLICY.splitlines() if "/sign/" not in line)
+    site.write_policy(broken)
+    assert not site.signs()
+
+    printed = site.require_failures("SigningFails", "CannotSignAsLeader")
+
+    site.write_policy(broken + "\n" + re.search(r'path "[^}]+}', printed)[0])
+
+
+def test_a_deleted_role(site):
+    vault = site.vault.active()
+    for role in vault.ask("LIST", "inter/roles")["keys"]:
+        vault.ask("DELETE", f"inter/roles/{role}")
+    assert not site.signs()
+
+    printed = site.require_failures("SigningFails")
+
+    site.type(re.search(r"`(caserver .+?)`", printed)[1])
+
+
+def test_a_revoked_token_of_a_follower(site):
+    follower = site.servers.followers()[0]
+    site.vault.active().ask("POST", "auth/token/revoke", {"token": site.token_file(follower).read_text()})
+
+    printed = site.require_failures("CannotSignAsLeader")
+
+    assert re.findall(r"(\w+) could not sign", printed) == [follower.name]
+    assert str(site.token_file(follower)) in printed
+    site.write_token(follower)
+
+
+def test_a_key_set_that_cannot_be_fetched(site):
+    with scripted_server() as issuer:
+        issuer.answers("down", 503)
+        config = jwts.config(JWTValidationPubKeys=None, JWKSURL=f"http://{issuer.address}/keys")
+        (site.sealed.admin.home / "method.json").write_text(json.dumps(config))
+        site.type("caserver auth-methods create ci -config=@method.json")
+
+        assert "auth method ci " in site.require_failures("KeySetUnavailable")
+
+        issuer.answers(json.dumps({"keys": [jwts.jwk("ec-256", "a")]}))
+        site.require_failures()
+        site.type("caserver auth-methods delete ci")
+
+
+def test_a_sealing_key_that_no_longer_opens(site):
+    node = site.servers.followers()[0]
+    site.sealed.transit.shut_out()
+    node.process.send_signal(signal.SIGHUP)  # in place of the regular check
+
+    assert re.search(rf"{node.name}\b.* -> .*reload the server", site.require_failures("SecretNotOpened"), re.DOTALL)
+
+    site.sealed.transit.admit()
+    node.process.send_signal(signal.SIGHUP)
+
+
+def test_a_backup_directory_that_cannot_be_written(site):
+    directory = site.settings_of(site.servers.followers()[0]) / "backups"
+    moved = shutil.move(directory, f"{directory}.moved")
+    directory.touch()
+
+    assert str(directory) in site.require_failures("BackupOverdue")
+
+    directory.unlink()
+    shutil.move(moved, directory)
+
+
+def test_routine_work_shows_no_failure(site):
+    with site.watched() as seen:
+        site.restart_servers()
+        site.vault.active().stop()
+        site.doctor()
+        assert site.signs()
+        site.type("caserver config set Provider=consul")
+        site.type("caserver rotate")
+        site.doctor()
+
+    assert {code for code, severity in seen if severity == "failure"} == set()
+    assert {("ServerUnreachable", "pending"), ("SigningFails", "pending")} <= seen
