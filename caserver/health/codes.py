@@ -304,6 +304,10 @@ CODES = READY_CODES | {
         _REPAIR_KEY_SET,
         _WARNING,
     ),
+    "LeaderUnreachable": Code(
+        "This server knows the leader, but its requests to the leader fail. So its clients get no new leaves.",
+        "check that this server reaches the forward port of the leader, and read the logs of both",
+    ),
     "ServerBehind": Code(
         "A server is connected, but does not keep up with the leader.",
         "check its disk, its load and the network",

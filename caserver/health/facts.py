@@ -54,6 +54,7 @@ class Facts:
     bundle: Any  # /v1/connect/ca/roots
     problems: Any = ()  # the Degraded of /v1/status/ready
     is_led: bool = True  # health and forecast are those of the leader
+    leader_fault: str = ""  # why the requests to a known leader have failed
     health: Any = field(default_factory=dict)
     forecast: Any = field(default_factory=dict)
     upgrade: Any = field(default_factory=dict)

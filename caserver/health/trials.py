@@ -32,7 +32,9 @@ def check_reported(facts: Facts) -> list[Check]:
 
 def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tuple[list[Any], list[Any]]:
     """Take the problems that can be pending from the conditions. The released routes have no ages, and were read later."""
-    replaced = {fault.code for condition in facts.conditions for fault in condition.faults if has_grace(fault.code)}
+    replaced = _OF_MEMBERSHIP | {
+        fault.code for condition in facts.conditions for fault in condition.faults if has_grace(fault.code)
+    }
     if any(condition.is_leader for condition in facts.conditions):
         replaced.update(filter(has_grace, READY_CODES))
     known = [problem for problem in of_ca if problem["Code"] not in replaced]
@@ -41,7 +43,15 @@ def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tu
     (known if here.is_leader and facts.is_led else own).extend(_problems_of(here, is_named=False))
     for condition in others:
         known += _problems_of(condition, is_named=not condition.is_leader)
-    return known, own
+    return known, [*own, *_without_leader(facts, here)]
+
+
+def _without_leader(facts: Facts, here: Condition) -> Iterator[Any]:
+    """A look without the leader's view never passes, because it does not show whether the CA signs."""
+    if facts.leader_fault:
+        yield {"Code": "LeaderUnreachable", "Reason": facts.leader_fault}
+    elif not (facts.is_led or any(fault.code == "NoLeader" for fault in here.faults)):  # it was lost during the look
+        yield {"Code": "NoLeader", "Reason": "no leader is known", "Lasted": 0.0}
 
 
 def _problems_of(condition: Condition, *, is_named: bool) -> Iterator[Any]:

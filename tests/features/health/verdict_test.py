@@ -272,3 +272,21 @@ async def test_before_the_end_of_an_upgrade_every_server_shows_a_lasting_failure
 
         assert await site.of_route() == {"SigningFails": "failure"}
         assert await site.of_metric() == ({"SigningFails": "failure"} if node == "n1" else {})
+
+
+async def test_a_follower_that_cannot_ask_its_leader_fails():
+    async with site_of("n2") as site:
+        del site.world.hop.servers["n1"]
+
+        asking = asyncio.ensure_future(site.of_route())
+        while not asking.done():
+            await site.world.clock.advance(1)
+
+        assert asking.result()["LeaderUnreachable"] == "failure"
+
+
+async def test_a_leader_that_is_lost_during_a_look_is_pending(site):
+    await site.checks()  # makes the first trial
+    site.world.hop.before = site.world.log.step_down  # after this server has described itself
+
+    assert await site.of_route() == {"NoLeader": "pending"}

@@ -53,8 +53,9 @@ class Gathering:
         """Return the facts. The trials come first, so that no other part shows a fault that they have found repaired."""
         facts = self._facts
         silent = await self._read_conditions()
-        with self._part(_OF_LEADER):
-            await self._read_leader()
+        if self._node.log.leadership.leader is not None:  # otherwise a request would wait for an election
+            with self._part(_OF_LEADER):
+                await self._read_leader()
         if not facts.is_led:
             await self._read_without_leader()
         self._note_silent(silent)
@@ -100,9 +101,6 @@ class Gathering:
     async def _read_leader(self) -> None:
         node = self._node
         facts = self._facts
-        if node.log.leadership.leader is None:  # a request would wait for an election
-            facts.unread[_OF_LEADER] = "no leader is known"
-            return
         await confirm(node)
         found = await self._ask_leader(ReadServers())
         expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
@@ -119,10 +117,15 @@ class Gathering:
 
     async def _read_without_leader(self) -> None:
         node = self._node
-        self._facts.forecast = _plain(await connect_ca.forecast_of(node, node.expiries()))
+        facts = self._facts
+        if node.log.leadership.leader is None:
+            facts.unread[_OF_LEADER] = "no leader is known"
+        else:
+            facts.leader_fault = facts.unread[_OF_LEADER]
+        facts.forecast = _plain(await connect_ca.forecast_of(node, node.expiries()))
         with self._part("the servers"):
             found = servers(await node.raft.status(), now=node.clock.now().timestamp())
-            self._facts.health = _plain(await operator.health_of(node, found))
+            facts.health = _plain(await operator.health_of(node, found))
 
     async def _read_state(self) -> None:
         node = self._node
