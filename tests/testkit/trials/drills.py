@@ -306,5 +306,7 @@ def _wait_for_active_root(site: Site, node: Node, *, within: float) -> None:
 def _restart_hanging(site: Site, node: Node, other: Node) -> None:
     look, restart = _steps(site, site.alerted("CaserverServerDown", instance=site.servers.https(node)))
     site.alerted("CaserverDegraded", code="ServerUnreachable")
+    failure = 'caserver_findings{code="ServerUnreachable", severity="failure"}'
+    site.wait_for("the end of the grace, which a real alert outlasts", lambda: site.prometheus.query(failure))
     assert re.search(f"FAIL +servers: {node.name} ", site.servers.on(other).type(*look, fails=True, varying=_DOWN))
     site.servers.on(node).type(*restart)
