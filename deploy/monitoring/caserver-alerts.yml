@@ -4,6 +4,16 @@ groups:
   - name: caserver
     interval: 15s
     rules:
+      # A fault that ends within seconds, but was there in 12 of the last 60 minutes. A rolling restart stays below that.
+      - record: caserver:findings:returning
+        expr: >-
+          count_over_time((group by (code, alert) (last_over_time(caserver_findings{job="caserver", severity="pending"}[59s])))[1h:1m]) >= 12
+          and on (code) last_over_time(caserver_findings{job="caserver", severity="pending"}[10m])
+
+      # The servers name the alert of each finding. Without instance and severity, so that their change does not restart a wait.
+      - record: caserver:findings
+        expr: group by (code, alert) (caserver_findings{job="caserver"} or caserver:findings:returning)
+
       - alert: CaserverAllServersDown
         expr: absent(up{job="caserver"} == 1)
         for: 1m
@@ -29,7 +39,9 @@ groups:
           runbook_url: caserver/docs/runbooks/server-down.md
 
       - alert: CaserverServerBehind
-        expr: min(consul_autopilot_healthy{job="caserver"}) == 0 unless on () up{job="caserver"} == 0
+        expr: >-
+          (min(consul_autopilot_healthy{job="caserver"}) == 0 or group(caserver:findings{alert="ServerBehind"}))
+          unless on () up{job="caserver"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -43,11 +55,17 @@ groups:
           summary: Services still accept a compromised root. Withdraw it.
           runbook_url: caserver/docs/runbooks/stolen-root.md
 
-      # Without the instance, so that a change of the leader does not restart the wait.
+      # SigningFails gives way to a code that names the cause, unless that code has not fired within three minutes.
+      # KeyUnreachable counts only on the leader. The other lists are frozen: they serve release 0.4.0 and older.
       - alert: CaserverSigningAtRisk
         expr: >-
           max by (code) (
-            caserver_degraded{job="caserver", code=~"CANotInitialized|CATrouble|CARootExpired|ClockSkew"}
+            caserver:findings{alert="SigningAtRisk", code!="KeyUnreachable"}
+            unless (caserver:findings{code="SigningFails"} and on () (
+              ALERTS{alertname="CaserverSigningAtRisk", code!="SigningFails", alertstate="firing"}
+              or ALERTS{alertname="CaserverSigningAtRisk", code!="SigningFails"} unless on () caserver:findings{code="SigningFails"} offset 3m
+            ))
+            or caserver_degraded{job="caserver", code=~"CANotInitialized|CATrouble|CARootExpired|ClockSkew"}
             or caserver_degraded{job="caserver", code=~"CANotYetValid|CAChainExpired"}
             or caserver_degraded{job="caserver", code=~"CertificateInvalid|KeyNotHeld|ProviderUnavailable"}
             or caserver_degraded{job="caserver", code=~"VaultUnavailable|VaultMisconfigured|VaultRefused|VaultTokenRejected"}
@@ -68,24 +86,69 @@ groups:
           summary: "{{ $labels.instance }} has not written its backup."
           runbook_url: caserver/docs/reference/snapshots.md#automatic-backups
 
+      # The list is frozen: it serves release 0.4.0 and older.
       - alert: CaserverPartnerOutOfStep
-        expr: max by (code) (caserver_degraded{job="caserver", code=~"PartnerBundleStale|PartnerBehind"}) == 1
+        expr: >-
+          max by (code) (
+            caserver:findings{alert="PartnerOutOfStep"} or caserver_degraded{job="caserver", code=~"PartnerBundleStale|PartnerBehind"}
+          ) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The leader reports {{ $labels.code }}. One side may miss a rotation or a withdrawal."
           runbook_url: caserver/docs/reference/partners.md#sources-of-a-bundle
 
-      # Every code that no rule above covers, also those of later releases.
+      # Every code of /v1/status/ready that no rule above covers. That route gets no new codes, so the list is frozen.
+      # The alert has no instance if no single server keeps reporting the code.
       - alert: CaserverDegraded
         expr: >-
-          caserver_degraded{job="caserver", code!~"RootDistrusted|BackupOverdue|PartnerBundleStale|PartnerBehind"} == 1
+          (
+            caserver_degraded{job="caserver", code!~"RootDistrusted|BackupOverdue|PartnerBundleStale|PartnerBehind"} == 1
+            or on (code) group by (code) (caserver:findings{alert="Degraded"})
+              unless on (code) (caserver:findings{code="ServerUnreachable"}
+                and on () ALERTS{alertname=~"Caserver(NoLeader|ServerDown|ServerBehind)"})
+            or group by (code) (caserver:findings:returning{alert="Degraded"})
+              unless on (code) ALERTS{alertname="CaserverDegraded", instance!="", alertstate="firing"}
+          )
           unless on (code) ALERTS{alertname="CaserverSigningAtRisk"}
-          unless (caserver_degraded{code="NoLeader"} and on () ALERTS{alertname="CaserverNoLeader"})
+          unless on (code) (caserver_degraded{code="NoLeader"} and on () ALERTS{alertname="CaserverNoLeader"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} reports {{ $labels.code }}."
+          summary: '{{ or $labels.instance "The cluster" }} reports {{ $labels.code }}.'
+          runbook_url: caserver/docs/reference/health.md#codes
+
+      # In these two rules, each "unless" holds back a consequence while its cause has an alert.
+      - alert: CaserverCheckFails
+        expr: >-
+          group by (code) (
+            caserver:findings{alert="CheckFails"}
+            unless (caserver:findings{code=~"CannotSignAsLeader|ChainsRejected|RenewalFails"}
+              and on () ALERTS{alertname="CaserverSigningAtRisk", alertstate="firing"})
+            unless (caserver:findings{code="RenewalFails"}
+              and on () caserver:findings{code=~"IntermediateExpiring|RotationFailed|VaultTokenExpiring"})
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The servers find {{ $labels.code }}. `caserver doctor` has the cause and the remedy."
+          runbook_url: caserver/docs/reference/health.md#codes
+
+      - alert: CaserverCheckWarns
+        expr: >-
+          group by (code) (
+            caserver:findings{alert="CheckWarns"}
+            unless (caserver:findings{code=~"NotChecked|SigningNotChecked"}
+              and on () ALERTS{alertname=~"Caserver(NoLeader|ServerDown|ServerBehind)", alertstate="firing"})
+            unless (caserver:findings{code="RevocationBlocked"}
+              and on () (caserver:findings{alert=~"Holder.+"} or caserver:findings{code="HostsAway"}))
+            unless (caserver:findings{code=~"HostsAway|RevocationBlocked"}
+              and on () ALERTS{alertname="CaserverWorkloadAgentDown", alertstate="firing"})
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The servers warn of {{ $labels.code }}. `caserver doctor` has the cause and the remedy."
           runbook_url: caserver/docs/reference/health.md#codes
 
       - alert: CaserverReplaceSoon

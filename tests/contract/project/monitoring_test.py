@@ -9,9 +9,9 @@ import pytest
 import yaml
 
 from caserver.common.telemetry.metrics import METRICS
-from caserver.health.cluster import REMEDIES
+from caserver.health.codes import CODES, READY_CODES, alert_of, has_grace
 from tests.testkit.manual import section
-from tests.testkit.programs.prometheus import ALERTS, MONITORING, PANELS, RULES
+from tests.testkit.programs.prometheus import ALERT_RULES, ALERTS, MONITORING, PANELS, RULES
 
 pytestmark = pytest.mark.slow
 
@@ -31,6 +31,17 @@ def host(metric, labels=', service="web"'):
 
 def code(name, number=1):
     return server("caserver_degraded", number, code=name)
+
+
+def finding(name, number=1, severity=None):
+    return server(
+        "caserver_findings", number, code=name, severity=severity or CODES[name].severity, alert=alert_of(name)
+    )
+
+
+def findings(*names):
+    """Return lasting findings, which two servers report."""
+    return {finding(name, number): 2 for name in names for number in (1, 2)}
 
 
 UP1, UP2, UP3 = (server("up", number) for number in (1, 2, 3))
@@ -101,7 +112,55 @@ SITUATIONS = {
     "broken watch": ({SIGNER: 1, 'caserver_signer_problem{job="caserver-signer", part="watch"}': 1}, "SignerProblem"),
     "pod without a rule": ({SIGNER: 1, WAITED: "0+60x10"}, "PodWaits"),
 }
-FIRED = 'group by (alertname) (count_over_time(ALERTS{alertstate="firing"}[10m]))'
+RESTARTS = "1 stale _ " * 7
+# The same for 30 minutes, with the code of each alert.
+FINDINGS = {
+    "vault sealed": (
+        {code("VaultUnavailable"): 1, **findings("VaultUnavailable", "SigningFails", "CannotSignAsLeader")},
+        "SigningAtRisk:VaultUnavailable",
+    ),
+    "vault refuses all": (findings("SigningFails", "CannotSignAsLeader"), "SigningAtRisk:SigningFails"),
+    "a cause that flaps hides nothing": (
+        {code("VaultUnavailable"): "1 stale " * 15, **findings("SigningFails")},
+        "SigningAtRisk:SigningFails",
+    ),
+    "two causes": (
+        findings("SigningFails", "KeySetUnavailable"),
+        "SigningAtRisk:SigningFails CheckFails:KeySetUnavailable",
+    ),
+    "follower without its HSM": (
+        {code("KeyUnreachable", 2): 1, **findings("KeyUnreachable")},
+        "Degraded:KeyUnreachable",
+    ),
+    "no renewal": (findings("IntermediateExpiring", "RenewalFails"), "Degraded:IntermediateExpiring"),
+    "one gone": ({UP3: 0, AUTOPILOT: 0, **findings("ServerUnreachable", "NotChecked")}, "ServerDown"),
+    "all cut off": (LEADERLESS | findings("NoLeader", "NotChecked", "ServerUnreachable"), "NoLeader"),
+    "a holder fails": ({FAILS: 1, **findings("HolderFails", "RevocationBlocked")}, "HolderFails"),
+    "a host is away": (findings("HostsAway", "RevocationBlocked"), "CheckWarns:HostsAway"),
+    "its agent is scraped": ({AGENT: 0, **findings("HostsAway", "RevocationBlocked")}, "WorkloadAgentDown"),
+    "rolling restart of seven servers": (
+        {
+            UP2: "0 1 1 " * 10,
+            finding("ServerUnreachable", severity="pending"): RESTARTS,
+            finding("NotAVoter", severity="pending"): f"_ {RESTARTS}",
+            finding("NotChecked"): RESTARTS,
+            code("ServerUnreachable"): RESTARTS,
+        },
+        "",
+    ),
+}
+# These alerts name a server, holder or certificate, or must end at once. So they read the metric that comes with the finding.
+DETAILS = {
+    "RootDistrusted": {code("RootDistrusted"): 1},
+    "BackupOverdue": {code("BackupOverdue"): 1},
+    "KeyUnreachable": {code("KeyUnreachable"): 1},
+    "ExpiresSoon": {EXPIRING: 6 * DAY},
+    "HolderFails": {FAILS: 1},
+    "HolderBreaks": {BREAKS: 0},
+    "HolderAtRisk": {BREAKS: 6 * DAY},
+}
+FIRING = 'count_over_time(ALERTS{alertstate="firing"}[1h])'
+FIRED = f"group by (alertname) ({FIRING})"
 
 
 def promtool(*arguments):
@@ -109,13 +168,13 @@ def promtool(*arguments):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def case(name, changes, query, expected):
+def case(name, changes, query, expected, minutes=10):
     series = [
-        {"series": series, "values": values if isinstance(values, str) else f"{values}x10"}
+        {"series": series, "values": values if isinstance(values, str) else f"{values}x{minutes}"}
         for series, values in (HEALTHY | changes).items()
     ]
     samples = [{"labels": labels, "value": 1} for labels in expected]
-    check = {"expr": f"{query} # {name}", "eval_time": "10m", "exp_samples": samples}
+    check = {"expr": f"{query} # {name}", "eval_time": f"{minutes}m", "exp_samples": samples}
     return {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
 
 
@@ -142,12 +201,49 @@ def test_each_situation_raises_its_alerts_and_no_other(tmp_path):
     raised = {f"Caserver{alert}" for _, alerts in SITUATIONS.values() for alert in alerts.split()}
 
     run_cases(tmp_path, cases)
-    assert raised == {rule["alert"] for rule in RULES}
+    assert raised | {f"Caserver{alert_of(name)}" for name in CODES} == {rule["alert"] for rule in ALERT_RULES}
 
 
 @needs_promtool
-def test_every_code_of_ready_raises_exactly_one_alert(tmp_path):
-    run_cases(tmp_path, [case(name, {code(name): 1}, f"count({FIRED})", ["{}"]) for name in REMEDIES])
+def test_every_code_of_ready_raises_exactly_one_alert_on_servers_without_findings(tmp_path):
+    run_cases(tmp_path, [case(name, {code(name): 1}, f"count({FIRED})", ["{}"]) for name in READY_CODES])
+
+
+def raises_its_alert_once(name, changes, minutes):
+    return case(
+        name, changes, f"count by (alertname) ({FIRING})", [f'{{alertname="Caserver{alert_of(name)}"}}'], minutes
+    )
+
+
+@needs_promtool
+def test_every_code_raises_the_alert_that_the_table_names(tmp_path):
+    alone = [raises_its_alert_once(name, findings(name) | DETAILS.get(name, {}), 16) for name in CODES]
+    samples = {alert_of(name): name for name in READY_CODES}
+    also_in_ready = [raises_its_alert_once(name, findings(name) | {code(name): 1}, 6) for name in samples.values()]
+
+    run_cases(tmp_path, alone + also_in_ready)
+
+
+@needs_promtool
+@pytest.mark.parametrize("values", [1, "1 stale " * 15], ids=["stays", "returns"])
+def test_a_fault_that_is_never_more_than_pending_raises_its_alert(tmp_path, values):
+    def pending(name):
+        return {finding(name, severity="pending"): values} | ({code(name): values} if name in READY_CODES else {})
+
+    run_cases(tmp_path, [raises_its_alert_once(name, pending(name), 30) for name in filter(has_grace, CODES)])
+
+
+@needs_promtool
+def test_one_cause_raises_one_alert_and_a_rolling_restart_none(tmp_path):
+    def labels(alert):
+        name, _, cause = alert.partition(":")
+        return f'{{alertname="Caserver{name}", code="{cause}"}}'.replace(', code=""', "")
+
+    query = f"count by (alertname, code) ({FIRING})"
+    run_cases(
+        tmp_path,
+        [case(name, changes, query, map(labels, alerts.split()), 30) for name, (changes, alerts) in FINDINGS.items()],
+    )
 
 
 def test_the_manual_lists_every_alert_with_its_remedy():
@@ -158,7 +254,7 @@ def test_the_manual_lists_every_alert_with_its_remedy():
 
     assert [(name, f"caserver/docs/{link}", *rest) for name, link, *rest in listed if section(link)] == [
         (rule["alert"], rule["annotations"]["runbook_url"], rule["labels"]["severity"], rule.get("for", "0m"))
-        for rule in RULES
+        for rule in ALERT_RULES
     ]
 
 
@@ -168,4 +264,5 @@ def test_queries_name_only_metrics_and_codes_that_exist():
     codes = "|".join(re.findall(r'code[=!~]+"(.+?)"', text)).split("|")
 
     assert set(metrics) <= {each.prometheus_name for each in METRICS}
-    assert set(codes) <= set(REMEDIES)
+    assert set(codes) <= set(CODES)
+    assert set(re.findall(r'\balert="(.+?)"', text)) <= set(map(alert_of, CODES))

@@ -32,6 +32,7 @@ from tests.testkit.traffic.callers import wait_until_accepted
 MONITORING = ROOT / "deploy" / "monitoring"
 ALERTS = MONITORING / "caserver-alerts.yml"
 RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
+ALERT_RULES = [rule for rule in RULES if "alert" in rule]
 PANELS = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
 INTERVAL = 1  # seconds between two scrapes, between two evaluations, and until an alert fires
 
@@ -74,10 +75,17 @@ class Prometheus:
         wait_for(f"{metric} == {value}", lambda: self.query(every) or None, within=within, poll=SLOW_POLL)
 
     def wait_until_quiet(self) -> None:
-        """Wait until every target answers, and no alert is pending or firing."""
+        """Wait until every target answers, and no alert is pending or firing. Warnings may last until leaves expire."""
+
+        def is_quiet() -> bool | None:
+            return (
+                all(alert["labels"]["alertname"] == "CaserverCheckWarns" for alert in self.get("alerts")["alerts"])
+                or None
+            )
+
         for _ in range(2):  # in the second round, the rules have seen the scrapes of the first
             self.wait_for_all("up", 1)
-            wait_for("the end of all alerts", lambda: not self.get("alerts")["alerts"] or None, poll=SLOW_POLL)
+            wait_for("the end of all alerts", is_quiet, poll=SLOW_POLL)
 
 
 @contextmanager
@@ -107,4 +115,5 @@ def prometheus(directory: Path, targets: Mapping[str, Sequence[str]]) -> Iterato
 
 
 def _shortened(text: str) -> str:
+    text = text.replace("[10m]", f"[{2 * INTERVAL}s]")  # drills in a row look like a fault that keeps returning
     return re.sub(r"^( *(?:for|interval|scrape_interval)): \w+$", rf"\1: {INTERVAL}s", text, flags=re.MULTILINE)
