@@ -120,7 +120,8 @@ class Connection:
 
     def _exchange(self, request: Request, ends: float) -> Answer:
         answer = self._attempt(request, ends)
-        if answer.status == HTTPStatus.SERVICE_UNAVAILABLE:  # sealed, so nothing was done; another server may be active
+        # A sealed server has done nothing, and another one may be active. A proxy also sends 503 for a lost answer.
+        if answer.status == HTTPStatus.SERVICE_UNAVAILABLE and answer.says("is sealed"):
             return self._attempt(request, ends)
         return answer
 

@@ -38,6 +38,10 @@ def test_only_the_first_read_is_sent_twice() -> None:
     assert routes(READ, READ, WRITE, LOGIN, LEAF) == ["any", "active", "active", "active", "active", "any"]
 
 
+def test_the_server_that_we_reach_reports_its_own_health() -> None:
+    assert routes(WRITE, Request("get", "sys/health?standbyok=true", token=TOKEN)) == ["any", "any"]
+
+
 def test_only_the_active_server_refuses_a_leaf() -> None:
     assert routes(LEAF, LEAF, status=400) == ["any", "probe", "active", "any", "active"]
 
