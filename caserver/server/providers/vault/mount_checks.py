@@ -25,22 +25,23 @@ async def path_faults(key: str, engine: PKIEngine, mount: Mount, *, beside: PKIE
     return [Fault(key, mount.problem, _OTHER_PATH)]
 
 
-async def lifetime_faults(engine: PKIEngine, mount: Mount, root_ttl: int) -> list[Fault]:
-    """Refuse an empty engine in which Vault would shorten the new root, and still report success.
+async def check_lifetime(engine: PKIEngine, mount: Mount, root_ttl: int) -> tuple[list[Fault], tuple[str, ...]]:
+    """Return faults and warnings for an empty engine in which Vault would shorten the new root, and still report success.
 
-    The limit does not apply to intermediates and leaves, because their requests contain the date of the expiry.
+    A limit above Vault's default is an operator's choice, so it causes only a warning. No limit applies to intermediates
+    and leaves, because their requests contain the date of the expiry.
     """
-    limit = mount.max_ttl or await engine.inherited_max_ttl()
-    if root_ttl <= (limit or DEFAULT_MAX_TTL):
-        return []
+    limit = await engine.max_ttl(mount)
+    if not limit or root_ttl <= limit:
+        return [], ()
     cause = f"has the max_lease_ttl {short_duration(limit)}"
-    if not limit:
-        cause = f"inherits the max_lease_ttl of the Vault server, by default {short_duration(DEFAULT_MAX_TTL)}"
     wanted = short_duration(root_ttl)
     namespace = f"-namespace={engine.namespace} " if engine.namespace else ""
-    problem = f"{engine.path} {cause}, and a new root would end then, although RootCertTTL is {wanted}"
+    problem = f"{engine.path} {cause}, so a new root ends then, although RootCertTTL is {wanted}"
+    if limit > DEFAULT_MAX_TTL:
+        return [], (problem,)
     remedy = f"run `vault secrets tune {namespace}-max-lease-ttl={wanted} {engine.path}`, or set a shorter RootCertTTL"
-    return [Fault("RootPKIPath", problem, remedy)]
+    return [Fault("RootPKIPath", problem, remedy)], ()
 
 
 async def _namespace_faults(key: str, engine: PKIEngine) -> list[Fault]:

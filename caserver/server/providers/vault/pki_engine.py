@@ -120,9 +120,9 @@ class PKIEngine:
         max_ttl = _max_ttl(using.data.get("config")) or _max_ttl(managing.data.get("config"))
         return Mount(self.path, Presence.MOUNTED, kind, description, managed=managing.ok, max_ttl=max_ttl)
 
-    async def inherited_max_ttl(self) -> int:
+    async def max_ttl(self, mount: Mount) -> int:
         """Return the seconds of the max_lease_ttl in effect; 0 if the token may not read them."""
-        return _max_ttl((await self._ask("get", f"sys/mounts/{self.path}/tune", optional=True)).data)
+        return mount.max_ttl or _max_ttl((await self._ask("get", f"sys/mounts/{self.path}/tune", optional=True)).data)
 
     async def visible_mounts(self) -> list[str]:
         """Return the paths of the engines in the namespace for which the token has any permission."""
@@ -198,16 +198,19 @@ class PKIEngine:
         return {str(info["key_name"]): each for each, info in listed.items() if info.get("key_name")}
 
     async def generate_root(
-        self, *, name: str, common_name: str, uri: str, key_type: str, key_bits: int, ttl: int
+        self, *, name: str, common_name: str, uri: str, key_type: str, key_bits: int, expiry: int | datetime
     ) -> None:
-        """Create a root whose key never leaves the engine, unless another server just did."""
+        """Create a root whose key never leaves the engine, unless another server just did.
+
+        Vault shortens an ``expiry`` in seconds to the max_lease_ttl, but keeps a date.
+        """
         body = {
             **_subject(common_name, uri),
             "issuer_name": name,
             "key_name": name,
             "key_type": key_type,
             "key_bits": key_bits,
-            "ttl": f"{ttl}s",
+            **({"ttl": f"{expiry}s"} if isinstance(expiry, int) else {"not_after": format_time(expiry)}),
             "not_before_duration": f"{_CA_BACKDATED}s",
         }
         path = f"{self.path}/root/generate/internal"

@@ -43,7 +43,7 @@ from caserver.server.providers.ports import Backend, Health, Inspection, Prepare
 from caserver.server.providers.vault import naming, permissions, tokens
 from caserver.server.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
 from caserver.server.providers.vault.health import PROBLEM_INTERVAL, HealthCheck
-from caserver.server.providers.vault.mount_checks import lifetime_faults, path_faults
+from caserver.server.providers.vault.mount_checks import check_lifetime, path_faults
 from caserver.server.providers.vault.pki_engine import (
     Mount,
     PKIEngine,
@@ -277,19 +277,19 @@ class VaultProvider:
         if root.full_path == intermediate.full_path or (ignores_namespaces and root.path == intermediate.path):
             # Cleaning up an intermediate there would delete the key of the root.
             faults.append(Fault("IntermediatePKIPath", "is the same engine as RootPKIPath", "set another path"))
-        ignored: tuple[str, ...] = ()
+        warnings: tuple[str, ...] = ()
         chain, root_faults = await self._default() if root_mount.is_pki else (None, [])
         if self._issuers is not None:  # a root in use stays; check_health reports changes
             held = self._issuers.chain
-            ignored = tuple(f"the intermediate in use stays: {each}" for each in root_faults if held.intermediates)
+            warnings = tuple(f"the intermediate in use stays: {each}" for each in root_faults if held.intermediates)
             root_faults = []
             is_successor = chain and held.intermediates and describe(chain.root).id == describe(held.root).id
             chain = chain if is_successor else held
         elif root_mount.is_pki and chain is None and not root_faults:
-            root_faults = await lifetime_faults(root, root_mount, self._configuration.effective.root_ttl)
+            root_faults, warnings = await check_lifetime(root, root_mount, self._configuration.effective.root_ttl)
         if faults or root_faults:
             raise InvalidConfig(fault_text([*faults, *root_faults]))
-        return _Survey(root_mount, intermediate_mount, chain, ignored)
+        return _Survey(root_mount, intermediate_mount, chain, warnings)
 
     async def _default(self) -> tuple[GivenChain | None, list[Fault]]:
         """Return the chain of the default issuer at ``RootPKIPath``, or its faults; neither for an empty engine."""
@@ -333,13 +333,16 @@ class VaultProvider:
         engine, effective = self._root_engine, self._configuration.effective
         if survey.root.presence is Presence.FREE:
             await engine.create(naming.root_engine_description(self._cluster_id))
+        expiry: int | datetime = effective.root_ttl
+        if survey.root.is_pki and not await engine.max_ttl(survey.root):  # the hidden limit may be only 32 days
+            expiry = self._clock.now() + timedelta(seconds=effective.root_ttl)
         await engine.generate_root(
             name=naming.epoch_name(self._cluster_id, epoch),
             common_name=root_common_name(self._cluster_id, self._name_seed(engine), provider="vault"),
             uri=signing_uri(self._trust_domain),
             key_type=effective.private_key_type,
             key_bits=effective.private_key_bits,
-            ttl=effective.root_ttl,
+            expiry=expiry,
         )
         pem = await engine.default_pem()
         if pem is None:

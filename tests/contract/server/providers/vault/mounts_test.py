@@ -1,4 +1,4 @@
-"""Mounts that cannot be created, or would shorten the root, are refused before anything is written."""
+"""Mounts that cannot be created, or would shorten the root, are named before anything is written."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def hours_left(pem: str) -> int:
 
 
 @both_programs
-@pytest.mark.parametrize(("limit", "shown"), [("", "768h"), ("8760h", "8760h")], ids=["default", "one year"])
-async def test_a_mount_that_would_shorten_the_root_is_refused_until_it_is_tuned(
+@pytest.mark.parametrize(("limit", "shown"), [("", "768h"), ("720h", "720h")], ids=["inherited", "own"])
+async def test_a_mount_that_would_end_the_root_in_a_month_is_refused_until_it_is_tuned(
     vault: VaultLab, limit: str, shown: str
 ) -> None:
     root = mounted(vault, limit)
-    configuration = with_shipped_policy(vault, root, mounted(vault))
+    configuration = with_shipped_policy(vault, root, mounted(vault)) if limit else vault.configuration(root=root)
 
     text = await refusal(vault, configuration)
     assert re.search(rf"RootPKIPath: .*max_lease_ttl.*{shown}.*RootCertTTL", text)
@@ -39,6 +39,25 @@ async def test_a_mount_that_would_shorten_the_root_is_refused_until_it_is_tuned(
 
     ((advised, path),) = re.findall(r"`vault secrets tune -max-lease-ttl=(\w+) (\S+)`", text)
     vault.server.ask("POST", f"sys/mounts/{path}/tune", {"max_lease_ttl": advised})
+    assert hours_left((await prepared_on(vault, configuration)).root_pem) == 87600
+
+
+@both_programs
+@pytest.mark.parametrize("hours", [8760, 43800])
+async def test_a_limit_that_an_operator_has_chosen_is_named_and_kept(vault: VaultLab, hours: int) -> None:
+    configuration = with_shipped_policy(vault, mounted(vault, f"{hours}h"), mounted(vault))
+
+    warnings = (await vault.provider(configuration).inspect()).warnings
+
+    assert any(f"max_lease_ttl {hours}h" in warning for warning in warnings)
+    assert hours_left((await prepared_on(vault, configuration)).root_pem) == hours
+
+
+async def test_a_limit_that_openbao_hides_neither_refuses_nor_shortens_the_root(vault: VaultLab) -> None:
+    configuration = with_shipped_policy(vault, mounted(vault), mounted(vault))
+
+    await vault.provider(configuration).inspect()
+
     assert hours_left((await prepared_on(vault, configuration)).root_pem) == 87600
 
 
