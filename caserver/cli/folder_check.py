@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Collection, Iterator, Mapping
@@ -42,10 +43,8 @@ def check_folder(api: API, environ: Mapping[str, str]) -> list[Check]:
         ]
     try:
         return _checks(api, Folder.at(directory))
-    except PermissionError as exc:
-        return [_unchecked(str(exc), f"repeat this as the owner of {directory}")]
     except (OSError, InvalidConfig) as exc:
-        return [Check(FOLDER, _one_line(f"{directory} cannot be read: {exc}"), "correct that file, or use your copy")]
+        return [_unreadable(directory, exc)]
 
 
 def _admin_folder(environ: Mapping[str, str]) -> Path | None:
@@ -71,10 +70,23 @@ def _checks(api: API, folder: Folder) -> list[Check]:
     problems += _misfits(folder, needed)
     fine = Check(FOLDER, f"the secret in {folder.directory} opens, and fits the cluster")
     checks = [min(problems, key=lambda problem: problem.is_warning, default=fine)]
-    former = next(_opening_problems(opener, folder, folder.former), None) if folder.former.path.exists() else None
+    former = _former_problem(opener, folder) if folder.former.path.exists() else None
     if former and not (former.is_warning and problems):
         checks.append(former._replace(name=OLD_BACKUPS))
     return checks
+
+
+def _former_problem(opener: Opener, folder: Folder) -> Check | None:
+    try:
+        return next(_opening_problems(opener, folder, folder.former), None)
+    except OSError as exc:  # a new backup does not need this file
+        return _unreadable(folder.directory, exc)
+
+
+def _unreadable(directory: Path, error: OSError | InvalidConfig) -> Check:
+    if isinstance(error, OSError) and error.errno in (errno.EACCES, errno.EPERM):  # Unreadable is no PermissionError
+        return _unchecked(str(error), f"repeat this as the owner of {directory}")
+    return Check(FOLDER, _one_line(f"{directory} cannot be read: {error}"), "correct that file, or use your copy")
 
 
 def _foreign_settings(folder: Folder) -> Iterator[Path]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -94,20 +94,24 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
     return Origin(settings, sealing or lost.sealing, lost.sealing)
 
 
-def _former_files(parsed: Parsed) -> list[Path]:
-    """Return the named file, and that of the lost folder: the operator deletes this folder after the restore."""
+def _former_lines(parsed: Parsed) -> dict[Secret, Path]:
+    """Read the named file, and that of the lost folder: the operator deletes this folder after the restore."""
     sources = [Path(os.path.realpath(name)) for name in parsed.texts("config-file") or [parsed.text(SECRET_FLAG.name)]]
     folders = [source.parent if source.is_dir() else source.parent.parent for source in sources]
     beside = [folder / FORMER for folder in folders if os.path.isfile(folder / FORMER)]  # noqa: PTH113 - never raises
-    named = parsed.text(FORMER_FLAG.name)
-    return [Path(named), *beside] if named else beside
+    named = [Path(name)] if (name := parsed.text(FORMER_FLAG.name)) else []
+    lines: dict[Secret, Path] = {}
+    for path in (*named, *beside):
+        try:
+            lines |= dict.fromkeys(SecretFile(path).lines(may_be_empty=True), path)
+        except OSError as exc:
+            if path in named:
+                raise CommandFailed(f"{UNWRITTEN}: cannot read the former secrets: {exc}") from exc
+            complain(f"Warning: the former secrets are not copied, so keep the old folder: {exc}")
+    return lines
 
 
-def _former(files: Iterable[Path], sealing: Sealing | None) -> _Former:
-    try:
-        sources = {line: path for path in files for line in SecretFile(path).lines(may_be_empty=True)}
-    except OSError as exc:
-        raise CommandFailed(f"{UNWRITTEN}: cannot read the former secrets: {exc}") from exc
+def _former(sources: Mapping[Secret, Path], sealing: Sealing | None) -> _Former:
     former = _Former([], [])
     opener = new_opener()
     for line, path in sources.items():
@@ -165,7 +169,7 @@ def restored_files(
     from caserver.server.node.unpacking import open_snapshot  # noqa: PLC0415
 
     path = parsed.text("restore")
-    former = _former(_former_files(parsed), origin.lost_sealing)
+    former = _former(_former_lines(parsed), origin.lost_sealing)
     try:
         with open_snapshot(Path(path)) as file:
             data = file.read(ARCHIVE_MAX + 1)

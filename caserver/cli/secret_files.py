@@ -114,12 +114,12 @@ def with_former(
 ) -> tuple[Secret, ...]:
     """Return the lines of former.secrets: ``secrets``, and then each line of ``kept`` with another key; CommandFailed.
 
-    No kept line is opened, so a dead or damaged one stops nothing, and is not lost.
+    No kept line is opened, so a dead or damaged one stops nothing, and is not lost. Several lines of one secret all
+    stay, because each may need another sealing key.
     """
-    lines: dict[str | Secret, Secret] = {}
-    for line in (*secrets, *kept):
-        lines.setdefault(id_of(line) or line, line)
-    return tuple(to_stored([line], sealing, source)[0] if id_of(line) else line for line in lines.values())
+    known = {id_of(secret): secret for secret in secrets}
+    lines = dict.fromkeys([*known.values(), *(line for line in kept if id_of(line) not in known)])
+    return tuple(to_stored([line], sealing, source)[0] if id_of(line) else line for line in lines)
 
 
 @dataclass(slots=True)
@@ -134,9 +134,9 @@ class SecretFile:
         """Return the lines as they are stored."""
         return tuple(map(Secret, read_text(self.path, may_be_empty=may_be_empty).split()))
 
-    def read(self, *, may_be_empty: bool = False) -> list[str]:
+    def read(self) -> list[str]:
         """Return the plain secrets."""
-        lines = self.lines(may_be_empty=may_be_empty)
+        lines = self.lines()
         unknown = [each for each in lines if each not in self._secrets]
         self._secrets.update(zip(unknown, to_plain(unknown, self.sealing, self.path), strict=True))
         return [self._secrets[each].reveal() for each in lines]

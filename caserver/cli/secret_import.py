@@ -13,7 +13,17 @@ from caserver.cli.api import API, api_flags
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
-from caserver.cli.secret_files import NEW_COPY, Folder, SecretFile, cluster_keys, id_of, key_ids, new_opener, to_stored
+from caserver.cli.secret_files import (
+    NEW_COPY,
+    Folder,
+    SecretFile,
+    cluster_keys,
+    id_of,
+    key_ids,
+    new_opener,
+    to_stored,
+    with_former,
+)
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import checked_path, read_text
@@ -28,7 +38,7 @@ class _Secrets:
     def __init__(self, folder: Folder, given: Sequence[Secret], source: object) -> None:
         self.plain: dict[str, Secret] = {}  # by key ID
         self.damaged: list[Secret] = []  # lines without a key ID
-        self._unopened: dict[str, Secret] = {}
+        self.unopened: list[Secret] = []
         opener = new_opener()
         for file in folder.files():
             for line in file.lines(may_be_empty=True):
@@ -37,7 +47,7 @@ class _Secrets:
                 elif isinstance(result := opener.open(line, file.sealing), Secret):
                     self.plain[key] = result
                 else:
-                    self._unopened[key] = line
+                    self.unopened.append(line)
         for key, line in zip(key_ids(given, source), given, strict=True):
             result = self.plain.get(key) or opener.open(line, folder.former.sealing)
             if not isinstance(result, Secret):
@@ -48,9 +58,9 @@ class _Secrets:
             self.plain[key] = result
 
     @property
-    def dead(self) -> dict[str, Secret]:
-        """The lines of the secrets that open nowhere. They stay, because their key may return."""
-        return {key: line for key, line in self._unopened.items() if key not in self.plain}
+    def dead(self) -> list[str]:
+        """The IDs of the secrets that open nowhere. Their lines stay, because a sealing key may return."""
+        return [key for key in dict.fromkeys(map(id_of, self.unopened)) if key not in self.plain]
 
 
 def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -73,18 +83,20 @@ def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
         complain(f"Warning: key {key} in {folder.former.path} does not open; {folder.remedy(folder.former)}")
     narrate(parsed, f"The secret in {folder.directory} opens, and fits the cluster.\n{NEW_COPY}")
     former = [key for key in secrets.plain if key not in held]
-    conclude(parsed, {"Keys": held, "FormerKeys": former, "UnopenedKeys": list(secrets.dead)})
+    conclude(parsed, {"Keys": held, "FormerKeys": former, "UnopenedKeys": secrets.dead})
 
 
 def _store(folder: Folder, secrets: _Secrets, held: Sequence[str]) -> None:
     """Write the former secrets first, so that an interruption loses none."""
-    lines = {key: secrets.plain[key] for key in held} | secrets.plain | secrets.dead
-    planned = [(file, held) for file in folder.servers]
-    if len(lines) > len(held) or folder.former.path.exists():
-        planned.insert(0, (folder.former, list(lines)))
+    present = [secrets.plain[key] for key in held]
+    planned: list[tuple[SecretFile, Sequence[Secret]]] = [(file, present) for file in folder.servers]
+    every = with_former([*present, *secrets.plain.values()], secrets.unopened, None, _UNCHANGED)
+    if len(every) > len(held) or folder.former.path.exists():
+        planned.insert(0, (folder.former, every))
     if folder.next.path.exists():
-        planned.append((folder.next, key_ids(folder.next.lines(), folder.next.path)))
-    contents = [(file, to_stored([lines[key] for key in keys], file.sealing, _UNCHANGED)) for file, keys in planned]
+        lines = folder.next.lines()
+        planned.append((folder.next, list(map(secrets.plain.get, key_ids(lines, folder.next.path), lines))))
+    contents = [(file, to_stored(content, file.sealing, _UNCHANGED)) for file, content in planned]
     if secrets.damaged:
         kept = SecretFile(folder.directory / _DAMAGED)
         kept.replace([*(kept.lines(may_be_empty=True) if kept.path.exists() else ()), *secrets.damaged])

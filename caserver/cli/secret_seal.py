@@ -19,7 +19,7 @@ from caserver.cli import places
 from caserver.cli.agent import SOURCES, load
 from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.machine import execute, reload_fault
-from caserver.cli.output import format_flag
+from caserver.cli.output import complain, format_flag
 from caserver.cli.results import conclude, narrate
 from caserver.cli.seal_flags import command_in
 from caserver.cli.seal_unit import POLL, opening_fault, require_started
@@ -32,6 +32,7 @@ from caserver.cli.secret_files import (
     new_opener,
     to_plain,
     to_stored,
+    unopened,
 )
 from caserver.cli.waiting import monotonic, pause
 from caserver.common.text.fields import Secret
@@ -91,8 +92,8 @@ def _plain_copy(parsed: Parsed) -> None:
     if out.resolve().is_relative_to(source.resolve()):
         raise CommandFailed(f"-out: {out} is inside {source}; give a directory on a medium that you keep offline")
     try:
-        files = Folder.at(source).files()
-        contents = {file.path.relative_to(source): _plain(file, file.lines(may_be_empty=True)) for file in files}
+        folder = Folder.at(source)
+        contents = {file.path.relative_to(source): _copied_lines(folder, file) for file in folder.files()}
         with tempfile.TemporaryDirectory(prefix=f"{out.name}.incomplete-", dir=out.parent) as parent:
             draft = shutil.copytree(source, Path(parent, "copy"))
             draft.chmod(0o700)
@@ -106,6 +107,25 @@ def _plain_copy(parsed: Parsed) -> None:
     conclude(
         parsed, {"Sealed": False, "Reloaded": False, "Files": [str(out / name) for name in contents], "Keys": keys}
     )
+
+
+def _copied_lines(folder: Folder, file: SecretFile) -> Sequence[Secret]:
+    """A dead former secret stays sealed. It must not prevent the plain copy of the present secret."""
+    lines = file.lines(may_be_empty=True)
+    if file is not folder.former:
+        return _plain(file, lines)
+    opener = new_opener()
+    copied = []
+    for line in lines:
+        result = opener.open(line, file.sealing)
+        if isinstance(result, Secret):
+            copied.append(result)
+        elif result.is_dead:
+            complain(f"Warning: {unopened(line, file.path)}, so keep your earlier plain copy: {result.reason}")
+            copied.append(line)
+        else:
+            raise CommandFailed(f"Nothing was copied: {unopened(line, file.path)}: {result.reason}")
+    return copied
 
 
 def _of_server(parsed: Parsed, environ: Mapping[str, str]) -> SecretFile:

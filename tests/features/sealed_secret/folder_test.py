@@ -1,9 +1,12 @@
 """The check of the operator's folder, its remedy, and the commands that rely on the folder."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -11,7 +14,7 @@ from caserver.cli import main
 from caserver.cli.api import API
 from caserver.cli.flags import Parsed
 from caserver.cli.folder_check import check_folder
-from caserver.cli.secret_files import SecretFile, key_ids, to_plain
+from caserver.cli.secret_files import SecretFile, key_ids, to_plain, with_former
 from caserver.common.text.fields import Secret
 from caserver.server.keys.keyring import Keyring, decode_secret
 from caserver.server.keys.sealed_values import SnapshotKeys
@@ -130,6 +133,26 @@ def test_an_import_keeps_the_replaced_secret_and_lines_that_do_not_open(shell):
     assert shell.file("ca2/cluster_secret").read() == [new]
 
 
+def test_an_import_keeps_each_sealed_form_of_a_secret_that_does_not_open(shell, tmp_path):
+    new = keygen()
+    shell.servers_have(new)
+    shell.lose_key_of("ca2/cluster_secret", "former.secrets")
+    disabled = SecretFile(shell.folder / "ca1/cluster_secret", KeyService(tmp_path / "disabled").sealing())
+    disabled.write([shell.secret])
+    dead = {*disabled.lines(), *shell.file("former.secrets").lines()}
+
+    assert [shell.imports(new), shell.imports(new)] == [0, 0]
+
+    assert dead <= set(shell.file("former.secrets").lines())
+
+
+def test_former_secrets_keep_each_sealed_form_until_the_plain_secret_is_known(shell):
+    forms = (*shell.file("ca1/cluster_secret").lines(), shell.file("former.secrets").lines()[0])
+
+    assert with_former([], forms * 2, None, "") == forms
+    assert with_former([Secret(shell.secret)], forms, None, "") == (Secret(shell.secret),)
+
+
 def test_an_import_without_the_secret_of_the_cluster_changes_nothing(shell, capsys):
     shell.servers_have(keygen())
     before = files_in(shell.folder)
@@ -155,6 +178,26 @@ def test_an_obstacle_is_neither_a_failure_nor_a_success(shell, obstacle):
     (check,) = shell.checks()
 
     assert (check.result.startswith("not checked: "), check.is_warning) == (True, True)
+
+
+def test_a_secret_that_this_user_may_not_read_is_not_checked(shell):
+    shell.checks()  # loads the modules, which another user may be unable to read
+    user = os.geteuid()
+    with tempfile.TemporaryDirectory() as name:  # only its owner can enter tmp_path
+        folder = Path(name)
+        (folder / "ca1").mkdir()
+        (folder / "ca1/cluster_secret").touch(0)
+        (folder / "admin.env").touch()
+        for directory in (folder, folder / "ca1"):
+            directory.chmod(0o755)
+        api = API(Parsed(), shell.environ)
+        os.seteuid(user or 65534)
+        try:
+            (check,) = check_folder(api, {"CONSUL_CACERT": f"{folder}/https-ca.pem"})
+        finally:
+            os.seteuid(user)
+
+    assert (check.is_warning, "Permission denied" in check.result) == (True, True)
 
 
 def test_one_failed_call_of_the_key_service_is_no_failure(shell):
@@ -233,7 +276,9 @@ def test_no_change_of_the_secret_begins_with_a_dead_folder(shell, capsys):
     before = files_in(shell.folder)
 
     assert (shell.run("secret", "change", f"-dir={shell.folder}", "ca1"), files_in(shell.folder)) == (1, before)
-    assert "secret import" in capsys.readouterr().err
+    error = capsys.readouterr().err
+    assert "Nothing was changed" in error
+    assert "secret import" in error
 
 
 def test_a_folder_moves_to_another_key_also_after_an_interruption(shell, capsys):
@@ -247,6 +292,14 @@ def test_a_folder_moves_to_another_key_also_after_an_interruption(shell, capsys)
 
     assert [check.remedy for check in shell.checks()] == [""]
     assert not leaks(files_in(shell.folder), shell.secret, FORMER)
+
+
+def test_a_folder_without_commands_is_never_called_sealed(tmp_path, capsys):
+    assert main(["init", f"-out={tmp_path}/plain", "ca1=127.0.0.1"], {}) == 0
+
+    assert main(["secret", "seal", f"-dir={tmp_path}/plain"], {}) == 1
+
+    assert "has no commands" in capsys.readouterr().err
 
 
 def test_a_plain_copy_is_whole_or_missing_and_replaces_nothing(shell, tmp_path, capsys):
@@ -266,6 +319,19 @@ def test_a_plain_copy_is_whole_or_missing_and_replaces_nothing(shell, tmp_path, 
     assert shell.run(*unseal, f"-out={safe}/second") == 1
 
     assert (files_in(safe), files_in(shell.folder)) == (copied, before)
+
+
+def test_a_dead_former_secret_prevents_no_plain_copy_of_the_present_secret(shell, tmp_path, capsys):
+    unseal = ("secret", "unseal", f"-dir={shell.folder}")
+    shell.lose_key_of("former.secrets")
+
+    assert shell.run(*unseal, f"-out={tmp_path}/copy") == 0
+
+    assert "former.secrets does not open" in capsys.readouterr().err
+    assert shell.file("../copy/ca1/cluster_secret").lines() == (Secret(shell.secret),)
+    assert shell.file("../copy/former.secrets").lines() == shell.file("former.secrets").lines()
+    shell.lose_key_of("ca2/cluster_secret")
+    assert shell.run(*unseal, f"-out={tmp_path}/second") == 1
 
 
 @pytest.mark.parametrize("sample", BUILTIN, ids=lambda sample: sample.path.name)
@@ -300,6 +366,27 @@ def test_every_restore_keeps_the_former_secrets_also_those_that_do_not_open(shel
 
     assert shell.file("../new/former.secrets").lines()[1:] == shell.file("former.secrets").lines()
     assert "does not open" in capsys.readouterr().err
+
+
+def test_unreadable_former_secrets_stop_only_a_restore_that_names_them(shell, tmp_path, capsys):
+    sample = BUILTIN[-1]
+    shell.file("ca1/cluster_secret").write([sample.secret])
+    former = shell.folder / "former.secrets"
+    former.write_bytes(bytes(range(256)))
+    init = ("init", f"-restore={sample.path}/backup.snap", f"-config-dir={shell.folder}/ca1", f"-out={tmp_path}/new")
+
+    assert shell.run(*init, f"-former-secrets={former}", "ca1=127.0.0.1") == 1
+    assert shell.run(*init, "ca1=127.0.0.1") == 0
+
+    assert "Warning: the former secrets are not copied" in capsys.readouterr().err
+
+
+def test_unreadable_former_secrets_do_not_fail_a_new_backup(shell):
+    (shell.folder / "former.secrets").write_bytes(bytes(range(256)))
+
+    present, former = shell.checks()
+
+    assert (present.remedy, former.name, "cannot be read" in former.result) == ("", "old backups", True)
 
 
 @pytest.mark.parametrize(("setting", "code"), [("cluster_secret", 1), ("ports", 0)])
