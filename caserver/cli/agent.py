@@ -295,7 +295,8 @@ def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
     lines += [f"Now in force: {', '.join(found['Changed'])}"] if found["Changed"] else []
     lines += [f"Not in force: {kept['Setting']}; {kept['Remedy']}" for kept in found["Kept"]]
     show(parsed, found, lambda _: "\n".join(lines))
-    if any(kept["Setting"] == "cluster_secret" for kept in found["Kept"]):
+    # A server before 0.3.0 names this setting because only a restart applies a new secret.
+    if any(kept["Setting"] == "cluster_secret" and not kept["Remedy"].startswith("restart") for kept in found["Kept"]):
         raise CommandFailed(
             "Do not restart this server: it has not opened the secret of its next start. Repair the cause, and reload again. "
             "If the sealing key has changed or is gone, run `caserver secret seal` on the server"

@@ -389,6 +389,13 @@ def test_unreadable_former_secrets_do_not_fail_a_new_backup(shell):
     assert (present.remedy, former.name, "cannot be read" in former.result) == ("", "old backups", True)
 
 
+def test_reload_succeeds_if_an_older_server_needs_a_restart_for_its_new_secret(shell):
+    kept = {"Setting": "cluster_secret", "Remedy": "restart the agent to use it"}
+    shell.server.answers(json.dumps({"Changed": [], "Kept": [kept]}))
+
+    assert shell.run("reload") == 0
+
+
 @pytest.mark.parametrize(("setting", "code"), [("cluster_secret", 1), ("ports", 0)])
 def test_reload_fails_if_the_next_start_would(shell, setting, code):
     shell.server.answers(json.dumps({"Changed": [], "Kept": [{"Setting": setting, "Remedy": "do this"}]}))
