@@ -27,7 +27,7 @@ def servers_a_year_ahead(world):
     return faults.wrong_clocks(world, world.cluster.linked, YEAR)
 
 
-ROTATION = Plan(1, [Episode(change=changes.rotate, seconds=0, quiet=14 * DAY)])
+ROTATION = Plan(3, [Episode(change=changes.rotate, seconds=0, quiet=14 * DAY)])
 WITHDRAWAL = Plan(1, [Episode(change=each, seconds=0) for each in (changes.withdraw, changes.restore_into_new_cluster)])
 FUTURE = Plan(1, [Episode([servers_a_year_ahead], seconds=80)], rotation_days=30)
 COPIES = [Episode(change=each, seconds=0) for each in (changes.delete_and_join_again, changes.clone)]

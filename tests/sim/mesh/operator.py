@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from caserver.cli.flags import CommandFailed
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text.fields import Secret
+from caserver.health.codes import has_grace
+from caserver.health.trials import SIGNING
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from tests.sim.mesh.clocks import MachineClock
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
 
 _SHORTENING = 7  # seconds between the two steps of ``withdraw``
 _UNKNOWN = re.compile(r"\(services: (.*)\)$")
+_CHECKS = "/v1/operator/checks"
 _COMMAND = re.compile(
     r"caserver connect ca (rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
 )
@@ -182,12 +185,17 @@ class Operator:
         found = _COMMAND.search(" ".join(each["Reason"] for each in problems))
         if found is None:
             return False
-        checks = self.call("GET", "/v1/operator/checks").json()["Findings"]
+        checks = self.call("GET", _CHECKS).json()["Findings"]
         world.check("named", found[0] not in str(checks) and f"doctor does not name {found[0]}: {checks}")
         world.event(f"ready names {found[1]}")
         world.witness.is_abrupt = True
         self.change(found[1], found[3], force=bool(found[2]))
         return True
+
+    def lasting_faults(self) -> list[str]:
+        """Return the findings about servers and signing. After the faults have ended, no server may show one."""
+        findings = [found for name in NAMES for found in self.call("GET", _CHECKS, at=name).json()["Findings"]]
+        return [found["Result"] for found in findings if has_grace(found["Code"]) or found["Name"] == SIGNING]
 
     def follow_agents(self) -> bool:
         """Run the commands that an agent names; return whether one does.

@@ -241,6 +241,7 @@ class World:
             self._repair()
         self.revocations.end_episode()
         self.witness.check_grants()
+        self.check("verdict", self.operator.lasting_faults())
         self.witness.is_calm, self.witness.is_abrupt, self.has_faults = True, False, False
         self.programs.fetch()
 
