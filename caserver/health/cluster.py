@@ -36,7 +36,8 @@ def check_servers(health: Any, now: datetime | None = None) -> list[Check]:
         if fault := _fault_of(server, has_leader=leader is not None):
             code, text, remedy = fault
             lasted = inf if now is None else _lasted(server, health, now)
-            found.append(finding(code, "servers", f"{server['Name']} {text}; {margin}", remedy, lasted=lasted))
+            name = server["Name"]
+            found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
     return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
 
 
@@ -109,7 +110,8 @@ def check_expiry(forecast: Any) -> list[Check]:
             expires = datetime.fromisoformat(each["ExpiresAt"])
             code = "RenewalFails" if each["Automatic"] else "ExpiresSoon"
             remedy = "" if each["Automatic"] else each["Action"]  # otherwise it is an action of caserver
-            found.append(finding(code, "expiry", f"{each['Subject']} expires{why}", remedy, fails_at=expires))
+            subject = each["Subject"]
+            found.append(finding(code, "expiry", f"{subject} expires{why}", remedy, fails_at=expires, subject=subject))
     later = (f"nothing to replace by hand until {each['ActAt']}" for each in events if not each["Automatic"])
     unchecked = ", ".join(forecast["UncheckedServers"])
     unknown = f"; not checked: HTTPS certificates of {unchecked}" if unchecked else ""

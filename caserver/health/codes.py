@@ -424,7 +424,14 @@ _UNKNOWN = Code("A later release declares it.", READ_MANUAL)
 
 
 def finding(
-    code: str, name: str, text: str, remedy: str = "", *, fails_at: datetime | None = None, lasted: float = inf
+    code: str,
+    name: str,
+    text: str,
+    remedy: str = "",
+    *,
+    fails_at: datetime | None = None,
+    lasted: float = inf,
+    subject: str = "",
 ) -> Check:
     """Return a finding with the severity of its code. ``remedy`` is more exact than that of the table.
 
@@ -432,7 +439,7 @@ def finding(
     """
     row = CODES.get(code, _UNKNOWN)
     is_warning = row.severity is Severity.WARNING
-    return Check(name, text, remedy or row.remedy, fails_at, is_warning, code, max(0.0, lasted) < row.grace)
+    return Check(name, text, remedy or row.remedy, fails_at, is_warning, code, max(0.0, lasted) < row.grace, subject)
 
 
 def has_grace(code: str) -> bool:

@@ -171,7 +171,8 @@ def check_unattended(found: Any) -> list[Check]:
 
 
 def _check_holder(holder: Any, now: datetime) -> Check:
-    text = f"{holder['Service']} on {holder['Holder']}: {holder['Problem']}"
+    subject = f"{holder['Service']} on {holder['Holder']}"
+    text = f"{subject}: {holder['Problem']}"
     text += f" (last contact: {holder['LastContact']})" if holder["LastContact"] and not holder["IsFailing"] else ""
     text += f"; {holder['Risk']}" if holder["Risk"] else ""
     breaks_at = datetime.fromisoformat(holder["BreaksAt"]) if holder["BreaksAt"] else None
@@ -180,7 +181,7 @@ def _check_holder(holder: Any, now: datetime) -> Check:
         code = "HolderFails"
     elif holder["IsAtRisk"]:
         code = "HolderBreaks" if breaks_at is not None and breaks_at - now < URGENT else "HolderAtRisk"
-    return finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at)
+    return finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at, subject=subject)
 
 
 def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:

@@ -34,6 +34,7 @@ class Check(NamedTuple):
     is_warning: bool = False  # the problem concerns only some programs, and fails no check
     code: str = ""  # of a finding of the servers
     is_pending: bool = False
+    subject: str = ""  # if a finding concerns one server, holder or certificate
 
     @property
     def severity(self) -> Severity:
@@ -55,6 +56,7 @@ def as_documents(checks: Iterable[Check]) -> Any:
             "FailsAt": each.fails_at and each.fails_at.isoformat().replace("+00:00", "Z"),
             "IsWarning": each.is_warning,
             "Code": each.code,
+            "Subject": each.subject,
             "Severity": str(each.severity),
         }
         for each in checks

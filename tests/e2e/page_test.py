@@ -136,7 +136,13 @@ def test_only_a_current_answer_gives_the_tone_also_for_an_unknown_code(cluster: 
         page.clock.set_system_time(page.evaluate("Date.now()") / 1000 + seconds)
 
     node = cluster.nodes[0]
-    finding = {"Code": "Later", "Name": "servers", "Result": f"{node.name} is <i>odd</i>", "Remedy": "look"}
+    finding = {
+        "Code": "Later",
+        "Name": "servers",
+        "Subject": node.name,
+        "Result": f"{node.name} is <i>odd</i>",
+        "Remedy": "look",
+    }
     with opened(browser, node) as page:
         title = page.get_by_role("heading", level=1)
         listed = page.locator("[data-code=Later]")

@@ -84,13 +84,16 @@ class Checkup:
         facts = self.facts
         if not facts.level:
             return None
+        query = {"details": "", "try": ""} if tries else {"details": ""}
         try:
-            answer = self._api.get(f"Error reading {_CHECKS}", _CHECKS, details="", **({"try": ""} if tries else {}))
+            reply = self._api.call(f"Error reading {_CHECKS}", "GET", _CHECKS, query=query)
         except CommandFailed as exc:
             # The released spelling prints the refusal of the route that it has always asked.
             if status_of(exc) == HTTPStatus.NOT_FOUND or (status_of(exc) == HTTPStatus.FORBIDDEN and is_released()):
                 return None
             return self._refused(exc, self._problems())
+        facts.now = server_now(reply.headers) or facts.now  # trials and silent servers take seconds
+        answer = reply.json()
         details = answer["Details"]
         self.partners = details["Partners"]
         facts.health = details["Health"]
@@ -138,6 +141,7 @@ def _check_of(result: Any) -> Check:
         is_warning=result["Severity"] == Severity.WARNING,
         code=result["Code"],
         is_pending=result["Severity"] == Severity.PENDING,
+        subject=result["Subject"],
     )
 
 

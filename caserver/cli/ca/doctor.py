@@ -51,7 +51,7 @@ def _doctor(parsed: Parsed, environ: Mapping[str, str]) -> int:
     checks = [*judgement.checks, *check_folder(api, environ)]
     if is_released():  # scripts rely on its lines, so it leaves out the later ones that only inform
         checks = [check for check in checks if check.remedy or check.name not in _INFORMING]
-    return _report(parsed, checks, checkup.now, judgement.unread)
+    return _report(parsed, checks, checkup.facts.now, judgement.unread)
 
 
 def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checkup) -> list[Check]:

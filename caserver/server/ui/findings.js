@@ -14,8 +14,8 @@ const worstTone = (matches) => checked()?.Findings.filter(matches).map(tone)[0] 
 /** The tone of the worst finding with one of these codes; empty if there is none. */
 export const toneOfCode = (...codes) => worstTone(({ Code }) => codes.includes(Code));
 
-/** The tone of the worst finding about one server, holder or certificate. Its text begins with that subject. */
-export const toneOfSubject = (name, subject) => worstTone(({ Name, Result }) => Name === name && Result.startsWith(subject));
+/** The tone of the worst finding about one server, holder or certificate. */
+export const toneOfSubject = (name, subject) => worstTone(({ Name, Subject }) => Name === name && Subject === subject);
 
 export const headline = ({ Headline }) => Headline.replace(/\.$/, '');
 

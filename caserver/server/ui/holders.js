@@ -7,7 +7,7 @@ import { advice, relative, sentence, stamp, withCode } from './words.js';
 
 /** The findings name only the first holders, and count the others that fail. */
 export const toneOf = ({ Service, Holder, IsFailing }) =>
-  (IsFailing ? toneOfCode('HolderFails') : toneOfSubject('holders', `${Service} on ${Holder}: `));
+  (IsFailing ? toneOfCode('HolderFails') : toneOfSubject('holders', `${Service} on ${Holder}`));
 
 /** What follows unless the holder moves; empty if nothing does. */
 export function riskOf({ Risk, BreaksAt }) {

@@ -33,7 +33,7 @@ function backups() {
 function row(server, last) {
   const role = server.Leader ? 'leader' : server.Voter ? 'follower' : 'not a voter yet';
   const lag = last - server.LastIndex;
-  return h('tr', { class: toneOfSubject('servers', `${server.Name} `) },
+  return h('tr', { class: toneOfSubject('servers', server.Name) },
     h('th', { scope: 'row' }, server.Name, ' ', h('span', { class: 'soft far' }, server.Address)),
     h('td', null, role),
     h('td', null, server.Leader ? '' : contact(goDuration(server.LastContact))),

@@ -33,7 +33,7 @@ const action = ({ Action, Automatic }) => (Automatic ? `caserver will ${Action.c
 
 function row(event) {
   const act = Date.parse(event.ActAt), end = Date.parse(event.ExpiresAt);
-  const tone = toneOfSubject('expiry', `${event.Subject} expires`);
+  const tone = toneOfSubject('expiry', event.Subject);
   return h('tr', { class: tone },
     h('th', { scope: 'row' }, event.Subject, h('small', null, respelled(event.Problem || action(event)))),
     h('td', { class: 'track' }, timeline(act, end, `${tone} ${event.Automatic ? 'automatic' : 'manual'}`)),

@@ -63,6 +63,12 @@ class Site:
         series = re.findall(r'^caserver_findings\{code="(\w+)",severity="(\w+)"', text, re.MULTILINE)
         return severities({"Code": code, "Severity": severity} for code, severity in series)
 
+    async def while_time_passes(self, request):
+        asking = asyncio.ensure_future(request)
+        while not asking.done():
+            await self.world.clock.advance(1)
+        return asking.result()
+
     async def agreed(self):
         """Return the severity of each code, on which all signals must agree. `doctor` is last, because it makes trials."""
         found = await self.of_route()
@@ -143,6 +149,7 @@ async def test_a_server_fails_only_if_its_fault_outlasts_a_restart(site, changes
     site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, **changes)
 
     assert await site.agreed() == found
+    assert (await site.checks())["Findings"][0]["Subject"] == "n3"
     assert (await site.run("doctor -wait=0s"))[0] == 1  # a script must not stop the next server
 
 
@@ -278,11 +285,10 @@ async def test_a_follower_that_cannot_ask_its_leader_fails():
     async with site_of("n2") as site:
         del site.world.hop.servers["n1"]
 
-        asking = asyncio.ensure_future(site.of_route())
-        while not asking.done():
-            await site.world.clock.advance(1)
+        await site.while_time_passes(site.of_metric())  # a scrape does not wait for the result
 
-        assert asking.result()["LeaderUnreachable"] == "failure"
+        assert (await site.while_time_passes(site.of_route()))["LeaderUnreachable"] == "failure"
+        assert await site.while_time_passes(site.of_metric()) == {"LeaderUnreachable": "failure"}
 
 
 async def test_a_leader_that_is_lost_during_a_look_is_pending(site):

@@ -27,6 +27,7 @@ class CheckResult(Document, frozen=True):
     code: Annotated[str, Meta(description="Empty if the check has passed.")]
     severity: Severity
     name: Annotated[str, Meta(description="The part that was checked.")]
+    subject: Annotated[str, Meta(description="For a server, a holder or an expiry: its name. Otherwise empty.")]
     result: str
     remedy: str
     fails_at: Annotated[datetime | None, Meta(description="When the problem makes something fail; it may be past.")]
@@ -103,6 +104,6 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
 
 def _results(checks: Iterable[Check]) -> tuple[CheckResult, ...]:
     return tuple(
-        CheckResult(check.code, check.severity, check.name, check.result, check.remedy, check.fails_at)
+        CheckResult(check.code, check.severity, check.name, check.subject, check.result, check.remedy, check.fails_at)
         for check in checks
     )

@@ -14,6 +14,7 @@ from caserver.health.judgement import judge
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import NodeView
 from caserver.server.api.checks.gathering import Gathering
+from caserver.server.api.freshness import confirm
 from caserver.server.operations.health import CountFindings, FindingsCounted
 from caserver.server.operations.table import Handlers
 
@@ -23,6 +24,7 @@ _WALKED_PER_SECOND = 1000  # hosts and leaves; a large cluster is judged less of
 _PAUSE_MAX = 60  # seconds
 _NOT_CHECKED = "NotChecked", str(CODES["NotChecked"].severity)
 _UNKNOWN = FindingsCounted(((*_NOT_CHECKED, 1),))
+_CUT_OFF = FindingsCounted((("LeaderUnreachable", str(CODES["LeaderUnreachable"].severity), 1),))
 
 
 class Tally:
@@ -64,11 +66,23 @@ class Tally:
     async def _count(self, node: NodeView) -> FindingsCounted:
         leader = node.log.leadership.leader
         if leader is not None and leader != node.node_name:
-            if node.log.state.level < CountFindings.operation.level:
-                return FindingsCounted(())
-            return await node.leader.ask(leader, Caller(source=node.node_name), CountFindings())
+            return await _of_leader(node)
         # The token of a scrape has only agent:read. It gets codes and numbers, but no names.
         judgement = judge(await Gathering(node, node.telemetry.dispatcher.read_own, may=lambda _: True).facts())
         counts = Counter((check.code, str(check.severity)) for check in judgement.findings)
         counts.update(_NOT_CHECKED for _ in judgement.unread)
         return FindingsCounted(tuple((code, severity, count) for (code, severity), count in sorted(counts.items())))
+
+
+async def _of_leader(node: NodeView) -> FindingsCounted:
+    """Ask the leader for its counts. The first request waits out an election, so its failure is a fault."""
+    try:
+        await confirm(node)
+    except CaserverError:
+        return _UNKNOWN if node.log.leadership.leader is None else _CUT_OFF
+    if node.log.state.level < CountFindings.operation.level:
+        return FindingsCounted(())
+    leader = node.log.leadership.leader
+    if leader is None or leader == node.node_name:
+        return _UNKNOWN
+    return await node.leader.ask(leader, Caller(source=node.node_name), CountFindings())
