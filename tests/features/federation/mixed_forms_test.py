@@ -96,6 +96,10 @@ def test_a_file_with_the_beginning_of_a_bare_root_is_read_with_a_warning(size, t
     assert "its base64 is cut off or damaged" in caplog.text
 
 
-@pytest.mark.parametrize("note", ["MICROSOFTROOTCERTIFICATEAUTHORITY", "ab" * 32, f"# {SECOND.splitlines()[1]}"])
+@pytest.mark.parametrize(
+    "note",
+    ["MICROSOFTROOTCERTIFICATEAUTHORITY", "ab" * 32, f"# {SECOND.splitlines()[1]}"],
+    ids=["name", "fingerprint", "comment"],
+)
 def test_a_note_is_not_taken_for_a_damaged_root(note):
     assert forms.ignored(f"{note}\n{FIRST}") is None
