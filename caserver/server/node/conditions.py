@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 
-from caserver.common.awaiting import within
+from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
 from caserver.health.codes import READY_CODES, finding, has_grace
@@ -14,6 +14,7 @@ from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.authority import Authority
+from caserver.server.authority.upkeep.signing_trials import NOT_TRIED
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.health import ConditionRead, ReadCondition
@@ -44,7 +45,6 @@ class Conditions:
         self._settings = settings
         self._membership = membership
         self._clock = clock
-        self._was_asked = False
         self.handlers: Handlers = {ReadCondition: self._answer}
 
     async def own(self, request: ReadCondition) -> Condition:
@@ -52,9 +52,8 @@ class Conditions:
         if request.tries:
             fetches = [self._key_sets.fetch_now()] if self._log.leadership.is_leader else []
             await asyncio.gather(self._authority.try_signing(), *fetches)
-        elif self._authority.ability.unchecked and not self._was_asked:  # its first trial may be yet to come
-            await self._authority.try_signing()
-        self._was_asked = self._log.state.active_root is not None
+        elif self._authority.ability.unchecked == NOT_TRIED:  # in the second after a start, an election or a change
+            await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
         settings = self._settings()
         return Condition(
             server=self._log.leadership.node,

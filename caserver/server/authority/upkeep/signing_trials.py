@@ -25,6 +25,7 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import HOUR, CAState, Index
 
+NOT_TRIED = "not tried yet"
 TIMEOUT = 5.0  # seconds for one trial
 PAUSE_MIN = 1.0  # seconds between an occasion and its trial, and between the trials of callers
 RETRY = 2.0  # seconds after a failed trial
@@ -62,7 +63,8 @@ class SigningTrials:
         self._reach = reach
         self._guard = guard
         self._clock = clock
-        self._latest = TrialResult(unchecked="not tried yet")
+        self._latest = TrialResult()
+        self._tried: _Subject | None = None  # of the latest result
         self._failing_since = 0.0  # monotonic
         self._warnings = Symptoms(clock)
         self._running: asyncio.Task[None] | None = None
@@ -76,11 +78,17 @@ class SigningTrials:
         if self._log.state.active_root is None:
             return Ability((), "")
         others = self._health.symptoms if self._log.leadership.is_leader else self._warnings
-        return Ability((*self._failure(), *others.present()), self._latest.unchecked)
+        return Ability((*self._failure(), *others.present()), NOT_TRIED if self._is_due else self._latest.unchecked)
+
+    @property
+    def _is_due(self) -> bool:
+        """Whether the latest result belongs to another role, issuer or configuration."""
+        state = self._log.state
+        return state.active_root is not None and self._tried != _subject(state, self._log.leadership)
 
     async def try_now(self) -> Ability:
         """Run a trial and the health check. Callers within one second share them."""
-        if self._clock.monotonic() >= self._asked_at + PAUSE_MIN:
+        if self._is_due or self._clock.monotonic() >= self._asked_at + PAUSE_MIN:
             self._asked_at = self._clock.monotonic()
             self._health.check_now()
             self._start()
@@ -145,6 +153,7 @@ class SigningTrials:
             _log.exception("a trial of the CA provider failed because of a bug")
             result = TrialResult("internal error, see the log of this server")
         if subject == _subject(self._log.state, self._log.leadership):
+            self._tried = subject
             self._note(result)
         else:  # a former issuer may have been deleted meanwhile
             self._health.doubt.set()

@@ -256,9 +256,12 @@ class VaultProvider:
         except InvalidConfig as exc:  # a file or variable of this server, so not the fault of the caller
             return ProviderUnavailable(f"this server cannot use Vault: {exc.detail}")
         except CaserverError as exc:
+            if isinstance(exc, ProviderRefused):
+                self._trials.note_leaf(is_signed=False)
             return exc
         except ValueError:
             return ProviderUnavailable("Vault returned no readable certificate")
+        self._trials.note_leaf(is_signed=True)
         return SignedLeaf(pem, serial)
 
     async def _survey(self) -> _Survey:

@@ -16,6 +16,7 @@ from caserver.server.providers.vault import permissions
 from caserver.server.providers.vault.health import reload_certificates
 from caserver.server.providers.vault.lockout import login_risk
 from caserver.server.providers.vault.pki_engine import PKIEngine
+from caserver.server.providers.vault.session import Trial
 from caserver.server.providers.vault.tokens import TokenKeeper, require_accepted
 
 
@@ -27,6 +28,14 @@ class VaultTrials:
         self._role_path = f"{engine.full_path}/roles/{role}"
         self._needed = permissions.for_leaves(engine.namespace, engine.path, issuer_id, role)
         self._token = TokenKeeper(engine.session, clock)
+        self._was_refused = False  # a leaf, since the last signature
+        self._failure = ""  # of a trial with a limited token, which is not repeated
+
+    def note_leaf(self, *, is_signed: bool) -> None:
+        """Note that Vault has signed or refused a leaf. With a limited token, only a refusal justifies one trial."""
+        self._was_refused = not is_signed
+        if is_signed:
+            self._failure = ""
 
     async def sign(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
         """Call ``sign``, and add the remedy to a refusal."""
@@ -35,20 +44,28 @@ class VaultTrials:
             if self._session.facts is None:
                 with suppress(ProviderRefused):  # only the signature decides
                     await require_accepted(self._session)
-            if self._session.has_use_limit and not self._session.is_refused:
-                return TrialResult(unchecked=self._use_limit_text())
-            trial.was_denied = False
-            try:
-                await sign()
-            except ProviderRefused as exc:
-                await require_accepted(self._session)
-                if trial.was_denied:  # the error has the policy line
-                    raise
-                return TrialResult(
-                    f"{exc.detail}\nif the role {self._role_path} or its issuer was changed or deleted, "
-                    "replace both: run `caserver connect ca renew-intermediate`"
-                )
-        return TrialResult()
+            if not self._session.has_use_limit or self._session.is_refused:
+                return TrialResult(await self._refusal(sign, trial))
+            if self._was_refused and not self._failure:
+                self._failure = await self._refusal(sign, trial)
+        if self._failure:
+            return TrialResult(f"{self._failure}\nafter the repair, request a leaf: {self._use_limit_text()}")
+        return TrialResult(unchecked=self._use_limit_text())
+
+    async def _refusal(self, sign: Callable[[], Awaitable[None]], trial: Trial) -> str:
+        """Return why Vault refuses the trial leaf; empty if it signs."""
+        trial.was_denied = False
+        try:
+            await sign()
+        except ProviderRefused as exc:
+            await require_accepted(self._session)
+            if trial.was_denied:  # the error has the policy line
+                return str(exc)
+            return (
+                f"{exc.detail}\nif the role {self._role_path} or its issuer was changed or deleted, "
+                "replace both: run `caserver connect ca renew-intermediate`"
+            )
+        return ""
 
     async def check_credentials(self, now: datetime) -> TrialResult:
         """Ask Vault whether the token of this server may sign leaves, and keep that token alive."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from pathlib import Path
 
@@ -154,3 +155,16 @@ async def test_failing_trials_log_in_less_and_less_often(vault, access, tmp_path
         assert access.logins() <= logins + 9  # without the backoff, each round would add one
         access.allow(EVERYTHING)
         assert await follower.tried() == ABLE
+
+
+async def test_with_a_limited_token_a_refused_leaf_is_a_fault_until_a_leaf_is_signed(vault, access, tmp_path):
+    async with vault_pair(vault, tmp_path, Token=access.token(num_uses=500)) as (leader, _):
+        await leader.tried()
+        access.allow(READING)
+        assert not isinstance((await leader.execute(LEAF)).results[0], IssuedLeaf)
+        reason = (await leader.reasons())["SigningFails"]
+
+        access.allow(READING + "\n" + re.search(r'path "[^}]+}', reason)[0])
+        assert "SigningFails" in await leader.reasons(), "a further trial would cost a further use"
+        assert isinstance((await leader.execute(LEAF)).results[0], IssuedLeaf)
+        assert "SigningFails" not in await leader.reasons()

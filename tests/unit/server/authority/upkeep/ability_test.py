@@ -136,3 +136,11 @@ async def test_nothing_is_unchecked_before_there_is_a_root() -> None:
     assert await build_node(FakeLog()).authority.try_signing() == ABLE
     async with leading_node() as node:
         assert node.authority.ability == Ability((), "not tried yet")
+
+
+async def test_a_failed_trial_of_a_caller_is_repeated_without_it(node: Node) -> None:
+    control(node).failures["sign_leaves"] = REFUSED
+    assert (await node.authority.try_signing()).symptoms
+    control(node).failures.clear()
+    await node.clock.advance(3)
+    assert node.authority.ability == ABLE
