@@ -17,7 +17,6 @@ from caserver.pki.checks import Check, Severity, check_service_names
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
-_TRAILING_MAX = 250  # log entries that a healthy server may lack
 
 WARNINGS = {name for name, code in READY_CODES.items() if code.severity is Severity.WARNING}
 NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
@@ -35,7 +34,7 @@ def check_servers(health: Any, now: datetime | None = None) -> list[Check]:
     for server in health["Servers"]:
         if fault := _fault_of(server, has_leader=leader is not None):
             code, text, remedy = fault
-            lasted = inf if now is None else _lasted(server, health, now)
+            lasted = inf if now is None else _lasted(server, now)
             name = server["Name"]
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
     return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
@@ -57,14 +56,13 @@ def _fault_of(server: Any, *, has_leader: bool) -> tuple[str, str, str] | None:
     return None
 
 
-def _lasted(server: Any, health: Any, now: datetime) -> float:
-    """Return the age of a server's fault in seconds: its silence, or the time that it has had to catch up."""
+def _lasted(server: Any, now: datetime) -> float:
+    """Return the least age of a server's fault in seconds: its silence, or the time that it has had to catch up."""
     steady_for = (now - datetime.fromisoformat(server["StableSince"])).total_seconds()
     if server["LastContact"] == "never":
         return steady_for
     silence = go_duration(server["LastContact"])
-    lag = max(other["LastIndex"] for other in health["Servers"]) - server["LastIndex"]
-    is_catching_up = server["SerfStatus"] == "alive" and (lag > _TRAILING_MAX or not server["Voter"])
+    is_catching_up = server["SerfStatus"] == "alive" and not server["Voter"]
     return max(silence, steady_for) if is_catching_up else silence
 
 

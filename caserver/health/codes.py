@@ -288,7 +288,7 @@ CODES = READY_CODES | {
     ),
     "SigningNotChecked": Code(
         "It is unknown whether a server can sign, for example because a trial would use up its credential.",
-        "follow the reason, then run caserver connect ca doctor again",
+        "if the credential is the cause, give each server a token file (caserver help vault); otherwise follow the reason",
         _WARNING,
     ),
     "VaultTokenLimited": Code(
@@ -307,6 +307,11 @@ CODES = READY_CODES | {
     "LeaderUnreachable": Code(
         "This server knows the leader, but its requests to the leader fail. So its clients get no new leaves.",
         "check that this server reaches the forward port of the leader, and read the logs of both",
+    ),
+    "ServerSilent": Code(
+        "A server is connected, but does not answer the requests of the server that judges.",
+        "check that the servers reach its forward port, and read its log",
+        grace=GRACE,
     ),
     "ServerBehind": Code(
         "A server is connected, but does not keep up with the leader.",

@@ -70,5 +70,6 @@ class Facts:
     issuer_warnings: Sequence[str] = ()
     tokens: Sequence[ManagementToken] = ()  # only after a restore
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first
-    unasked: dict[str, str] = field(default_factory=dict)  # server -> why its condition is missing, if that matters
+    silent: Sequence[str] = ()  # servers that seem healthy, but have not told their condition
+    unasked: Sequence[str] = ()  # the same below cluster level 5, if their credentials can differ
     unread: dict[str, str] = field(default_factory=dict)  # subject -> why it could not be checked

@@ -32,12 +32,7 @@ def check_reported(facts: Facts) -> list[Check]:
 
 def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tuple[list[Any], list[Any]]:
     """Take the problems that can be pending from the conditions. The released routes have no ages, and were read later."""
-    replaced = _OF_MEMBERSHIP | {
-        fault.code for condition in facts.conditions for fault in condition.faults if has_grace(fault.code)
-    }
-    if any(condition.is_leader for condition in facts.conditions):
-        replaced.update(filter(has_grace, READY_CODES))
-    known = [problem for problem in of_ca if problem["Code"] not in replaced]
+    known = [*_not_in_conditions(facts, of_ca)]
     own = [problem for problem in further if not has_grace(problem["Code"])]
     here, *others = facts.conditions
     (known if here.is_leader and facts.is_led else own).extend(_problems_of(here, is_named=False))
@@ -46,8 +41,24 @@ def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tu
     return known, [*own, *_without_leader(facts, here)]
 
 
+def _not_in_conditions(facts: Facts, problems: Iterable[Any]) -> Iterator[Any]:
+    has_leader = any(condition.is_leader for condition in facts.conditions)
+    told = {fault.reason for condition in facts.conditions for fault in condition.faults}
+    for problem in problems:
+        code = problem["Code"]
+        if not has_grace(code):
+            yield problem
+        elif code not in READY_CODES:  # the released route has a failed trial only after its grace
+            if problem["Reason"] not in told:
+                yield problem
+        elif not (has_leader or code in _OF_MEMBERSHIP):
+            yield problem | {"Lasted": 0.0}
+
+
 def _without_leader(facts: Facts, here: Condition) -> Iterator[Any]:
     """A look without the leader's view never passes, because it does not show whether the CA signs."""
+    if any(problem["Code"] == "LogStalled" for problem in facts.problems):  # that is the cause, and a failure
+        return
     if facts.leader_fault:
         yield {"Code": "LeaderUnreachable", "Reason": facts.leader_fault}
     elif not (facts.is_led or any(fault.code == "NoLeader" for fault in here.faults)):  # it was lost during the look
@@ -65,9 +76,19 @@ def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:
     if not (facts.is_led and facts.bundle["Roots"]):
         return []
     untried = {condition.server: condition.untried for condition in facts.conditions if condition.untried}
-    if untried := untried | facts.unasked:
-        texts = (f"not checked on {server}: {reason}" for server, reason in sorted(untried.items()))
-        return [finding("SigningNotChecked", SIGNING, text) for text in texts]
+    untried |= dict.fromkeys(facts.unasked, "servers share their trials only after the upgrade is finished")
+    found = [
+        finding("ServerSilent", SIGNING, f"not checked on {server}: it did not answer", lasted=0.0, subject=server)
+        for server in facts.silent
+    ]
+    found += [
+        finding("SigningNotChecked", SIGNING, f"not checked on {server}: {reason}", subject=server)
+        for server, reason in sorted(untried.items())
+    ]
+    return found or _passed(facts, reported)
+
+
+def _passed(facts: Facts, reported: Iterable[Check]) -> list[Check]:
     leader = next((condition.server for condition in facts.conditions if condition.is_leader), "")
     if not leader or any(check.code in _CANNOT_SIGN for check in reported):
         return []

@@ -54,13 +54,20 @@ def await_outcome(
 ) -> tuple[Checkup, Judgement]:
     """Return the first look whose worst finding is not pending, or the last one after ``seconds``."""
     ends = clock() + seconds
+    tries = True  # only the first and the last look, because each one costs a census
     with progress.shown_on(sys.stderr):
         while True:
-            judgement = checkup.judge(tries=True)
+            judgement = checkup.judge(tries=tries)
             worst = next(iter(judgement.findings), None)
-            if worst is None or worst.severity is not Severity.PENDING or clock() >= ends:
+            if worst is not None and worst.severity is Severity.PENDING and clock() < ends:
+                if not is_released():
+                    progress.update(
+                        f"Waiting up to {seconds:g} s to see whether a new fault ends: {printable(worst.code)}"
+                    )
+                pause(_POLL)
+                tries = False
+            elif tries:
                 return checkup, judgement
-            if not is_released():
-                progress.update(f"Waiting up to {seconds:g} s to see whether a new fault ends: {printable(worst.code)}")
-            pause(_POLL)
+            else:
+                tries = True
             checkup = Checkup(api)

@@ -19,6 +19,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE
 from caserver.common.text.text_files import decode
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable
+from caserver.health.sightings import Sightings
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents import ca as documents
@@ -192,6 +193,7 @@ class NodeView(Struct, frozen=True):
     blocked: BlockedQueries = field(default_factory=BlockedQueries)
     leader_watch: LeaderWatch = field(default_factory=LeaderWatch)
     waits: SharedWaits = field(default_factory=SharedWaits)
+    sightings: Sightings = field(default_factory=Sightings)
     signs: Signs = field(default_factory=Signs)
     servers_index: LocalIndex = field(default_factory=partial(LocalIndex, _members))
     bodies: BodyCache = field(default_factory=BodyCache)

@@ -18,18 +18,22 @@ from caserver.cli.ca.outcome import await_outcome
 from caserver.cli.flags import Parsed
 from caserver.cli.waiting import local_time
 from caserver.common.environment import InlineWorkers, release
-from caserver.errors import ProviderRefused
+from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
 from caserver.server.internode.releases import Release
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.status import PeerStatus
 from tests.contract.acl_world import MASTER, get, put, secret_of
 from tests.contract.revoking import fleet_of, read
+from tests.contract.world import running
+from tests.testkit.builders import jwts
 from tests.testkit.doubles.fakes import ManualClock, ProviderControl, SeededEntropy, controlled, settle
+from tests.testkit.doubles.scripted import scripted_server
 
 CHECKS = "/v1/operator/checks"
 METRICS = "/v1/agent/metrics?format=prometheus"
 REFUSED = ProviderRefused("permission denied")
+FORMER = dict.fromkeys(("n1", "n2", "n3"), Release(release(), 4))
 DOWN = PeerStatus(connected=False, voter=True, last_contact=1.0, steady_for=600.0, last_index=0, last_term=0)
 
 
@@ -84,13 +88,16 @@ def severities(checks):
 
 
 @asynccontextmanager
-async def site_of(node="n1", **options):
-    clock = ManualClock(local_time().replace(microsecond=0))  # commands compare it with their own
+async def site_of(node="n1", *, age=0, **options):
+    clock = ManualClock(
+        local_time().replace(microsecond=0) - timedelta(seconds=age)
+    )  # commands compare it with their own
     provider = ProviderControl()
     providers = {"consul": controlled(BuiltinFactory(clock, SeededEntropy(), InlineWorkers()), provider)}
     validity = clock.now() - timedelta(days=1), clock.now() + timedelta(days=900)
     parts = {"clock": clock, "certificate": validity, "providers": providers}
     async with fleet_of(dev=False, node=node, **parts, **options) as fleet:
+        await clock.advance(age)
         yield Site(fleet, provider)
 
 
@@ -157,7 +164,7 @@ async def test_a_server_fails_only_if_its_fault_outlasts_a_restart(site, changes
     ("outcome", "severity", "pauses"), [(None, None, 1), (GRACE, "failure", 1), (1.0, "pending", 3)]
 )
 async def test_doctor_waits_for_the_outcome_of_a_pending_fault(outcome, severity, pauses):
-    async with site_of() as site:
+    async with site_of(age=100) as site:
         raft = site.world.rafts["n1"]
         raft.unhealthy["n3"] = DOWN
         paused = []
@@ -167,10 +174,13 @@ async def test_doctor_waits_for_the_outcome_of_a_pending_fault(outcome, severity
             raft.unhealthy = {"n3": replace(DOWN, last_contact=outcome)} if outcome else {}
 
         api = API(Parsed({}, ()), site.environ)
-        _, judgement = await asyncio.to_thread(lambda: await_outcome(api, Checkup(api), 3, pause, lambda: sum(paused)))
+        checks = await asyncio.to_thread(
+            lambda: await_outcome(api, Checkup(api), 3, pause, lambda: sum(paused))[1].checks
+        )
 
-    assert {check.code: check.severity for check in judgement.findings}.get("ServerUnreachable") == severity
+    assert {check.code: check.severity for check in checks}.get("ServerUnreachable") == severity
     assert len(paused) == pauses
+    assert site.world.node.surveyor.taken == 2  # for the first and the last look
 
 
 @pytest.mark.parametrize("value", ["soon", "-1s", "2h"])
@@ -259,18 +269,91 @@ async def test_the_token_of_prometheus_gets_all_codes(site):
     assert await site.of_metric(token) == {"ServerUnreachable": "pending"}
 
 
-async def test_a_server_that_does_not_tell_its_trials_is_not_counted_as_able(site):
+async def test_a_server_that_does_not_tell_its_trials_lets_no_script_go_on(site):
     del site.world.hop.servers["n3"]
 
-    _, printed = await site.run("doctor")
+    code, printed = await site.run("doctor -wait=0s")
 
-    assert "not checked on n3: it did not answer" in printed
-    assert "could take over" not in printed
+    assert (code, "could take over" in printed) == (1, False)
+    assert await site.agreed() == {"ServerSilent": "pending"}
+
+
+async def test_a_fault_without_an_age_fails_if_every_look_finds_it(site):
+    site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, connected=True)
+    seen = []
+    for pause in (0, 2 * GRACE, GRACE / 2, GRACE / 2):  # it may have ended between the first two looks
+        await site.world.clock.advance(pause)
+        seen.append((await site.agreed())["ServerBehind"])
+
+    assert seen == ["pending", "pending", "pending", "failure"]
+
+
+async def test_a_new_leader_makes_its_own_trial():
+    async with site_of("n2") as site:
+        await site.checks("?try")
+        site.provider.failures["sign_leaves"] = REFUSED
+
+        site.world.log.become_leader()
+        await settle()
+
+        assert await site.of_route() == {"SigningFails": "pending"}
+
+
+async def test_a_leader_with_a_hanging_disk_does_not_blame_the_network():
+    async with site_of() as site:
+        site.world.rafts["n1"].silent_for = 60
+
+        assert await site.agreed() == {"LogStalled": "failure"}
+
+
+async def test_one_look_during_a_rotation_needs_one_survey(site):
+    await site.fleet.agent("web-1")
+    await put(site.world, "/v1/connect/ca/rotate")
+    before = site.world.node.surveyor.taken
+
+    await site.checks()
+
+    assert site.world.node.surveyor.taken == before + 1
+
+
+async def test_only_a_token_with_acl_read_learns_the_name_of_an_auth_method(site):
+    with scripted_server() as issuer:
+        issuer.answers("down", 503)
+        config = jwts.config(JWTValidationPubKeys=None, JWKSURL=f"http://{issuer.address}/keys")
+        read(await put(site.world, "/v1/acl/auth-method", {"Name": "pipelines", "Type": "jwt", "Config": config}))
+
+        assert "auth method pipelines " in str(await site.checks("?try"))
+
+    hidden = str(await site.checks(token=await secret_of(site.world, 'operator = "read"')))
+    assert ("KeySetUnavailable" in hidden, "pipelines" in hidden) == (True, False)
+
+
+async def test_a_server_without_connect_has_no_findings():
+    async with running(enabled=False) as world:
+        assert "caserver_findings{" not in (await world.fetch("GET", METRICS)).text
+
+
+async def test_before_the_end_of_an_upgrade_a_follower_takes_a_new_outage_for_pending():
+    async with site_of("n2", releases=FORMER) as site:
+        await site.world.clock.advance(5)
+        site.provider.failures |= dict.fromkeys(("check_health", "sign_leaves"), ProviderUnavailable("sealed"))
+        await get(site.world, "/v1/agent/connect/ca/leaf/web")
+        await site.world.clock.advance(3)
+
+        assert (await site.of_route())["ProviderUnavailable"] == "pending"
+
+
+async def test_before_the_end_of_an_upgrade_the_fault_of_one_follower_does_not_hide_that_of_another():
+    async with site_of("n2", releases=FORMER) as site:
+        site.provider.failures["check_credentials"] = REFUSED
+        await site.world.clock.advance(2 * GRACE)
+
+        assert sorted(re.findall(r"(n\d) could not sign", str(await site.checks()))) == ["n2", "n3"]
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
 async def test_before_the_end_of_an_upgrade_every_server_shows_a_lasting_failure(node):
-    async with site_of(node, releases=dict.fromkeys(("n1", "n2", "n3"), Release(release(), 4))) as site:
+    async with site_of(node, releases=FORMER) as site:
         assert site.world.log.state.level == 4
         assert await site.of_route() == {}
         site.provider.failures["sign_leaves"] = REFUSED

@@ -60,11 +60,9 @@ class Gathering:
             await self._read_without_leader()
         self._note_silent(silent)
         await self._read_state()
-        await self._read_access()
-        if facts.bundle["Roots"]:
-            with self._part(REPORTS):
-                survey = await self._node.surveyor.current(exact=self._tries)
-                facts.holders = _plain(holders.holders_of(self._node, survey))
+        self._read_tokens()
+        with self._part(REPORTS):
+            await self._read_holders()
         facts.now = instant(epoch_seconds(self._node.clock))
         return facts
 
@@ -89,14 +87,12 @@ class Gathering:
     def _note_silent(self, silent: set[str]) -> None:
         """Note the servers whose trials are unknown, unless another check names them or their key is in the state."""
         facts = self._facts
-        reason = "it did not answer"
-        if facts.level < ReadCondition.operation.level:
-            reason = "servers share their trials only after the upgrade is finished"
-            root = self._node.log.state.active_root
-            if root is None or root.key_name or not root.backend:
-                return
         healthy = {server["Name"] for server in facts.health.get("Servers", ()) if server["Healthy"]}
-        facts.unasked = dict.fromkeys(silent & healthy, reason)
+        root = self._node.log.state.active_root
+        if facts.level >= ReadCondition.operation.level:
+            facts.silent = sorted(silent & healthy)
+        elif root is not None and root.backend and not root.key_name:
+            facts.unasked = sorted(silent & healthy)
 
     async def _read_leader(self) -> None:
         node = self._node
@@ -143,18 +139,24 @@ class Gathering:
             settings = debug_config(node.settings(), node.gate.mode, 0.0, len(node.log.leadership.servers))
             facts.settings = settings | {"Backups": "off" if node.settings().snapshot.dir is None else "on"}
 
-    async def _read_access(self) -> None:
+    async def _read_holders(self) -> None:
         node = self._node
         facts = self._facts
+        survey = await node.surveyor.current(exact=self._tries)
+        if facts.bundle["Roots"]:
+            facts.holders = _plain(holders.holders_of(node, survey))
         if not node.gate.mode.enabled:  # no host can join
             return
-        if not self._may(ACL_READ):
+        if self._may(ACL_READ):
+            facts.hosts = _plain(await hosts.status_of(node, node.log.state.acl, survey))
+        else:
             facts.unread[HOSTS] = NO_ACL_READ
-            return
-        with self._part(HOSTS):
-            facts.hosts = await self._answer_of(hosts.get_hosts_status)
-        if restored := node.log.state.restored_index:
-            facts.tokens = sorted(
+
+    def _read_tokens(self) -> None:
+        node = self._node
+        restored = node.log.state.restored_index
+        if restored and node.gate.mode.enabled and self._may(ACL_READ):
+            self._facts.tokens = sorted(
                 ManagementToken(accessor_id, token.create_index <= restored, token.description == INITIAL_DESCRIPTION)
                 for accessor_id, token in node.log.state.acl.tokens.items()
                 if MANAGEMENT_ID in token.policies and not token.is_expired(node.gate.now())

@@ -91,7 +91,7 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
     caller = call.caller(node)
     gathering = Gathering(node, partial(node.leader.execute, caller), partial(node.gate.allows, caller), tries=tries)
     facts = await gathering.facts()
-    judgement = judge(facts, with_key_exchange=tries)
+    judgement = node.sightings.aged(judge(facts, with_key_exchange=tries), node.clock.monotonic())
     document = Checks(
         verdict=judgement.word,
         headline=judgement.headline,

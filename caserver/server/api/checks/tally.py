@@ -7,6 +7,8 @@ from collections import Counter
 from collections.abc import Callable
 from math import inf
 
+import structlog
+
 from caserver.common.awaiting import shielded, wait_at_most
 from caserver.errors import CaserverError
 from caserver.health.codes import CODES
@@ -25,6 +27,8 @@ _PAUSE_MAX = 60  # seconds
 _NOT_CHECKED = "NotChecked", str(CODES["NotChecked"].severity)
 _UNKNOWN = FindingsCounted(((*_NOT_CHECKED, 1),))
 _CUT_OFF = FindingsCounted((("LeaderUnreachable", str(CODES["LeaderUnreachable"].severity), 1),))
+
+_log = structlog.get_logger("caserver.api.checks")
 
 
 class Tally:
@@ -61,14 +65,20 @@ class Tally:
             self._latest = await self._count(node)
         except CaserverError:
             self._latest = _UNKNOWN
+        except Exception:  # noqa: BLE001 - a bug in a rule must not hide the other metrics; it is logged with its traceback
+            _log.exception("cannot count the findings")
+            self._latest = _UNKNOWN
         self._counted_at = node.clock.monotonic()
 
     async def _count(self, node: NodeView) -> FindingsCounted:
+        if not node.settings().connect.enabled:
+            return FindingsCounted(())
         leader = node.log.leadership.leader
         if leader is not None and leader != node.node_name:
             return await _of_leader(node)
         # The token of a scrape has only agent:read. It gets codes and numbers, but no names.
-        judgement = judge(await Gathering(node, node.telemetry.dispatcher.read_own, may=lambda _: True).facts())
+        facts = await Gathering(node, node.telemetry.dispatcher.read_own, may=lambda _: True).facts()
+        judgement = node.sightings.aged(judge(facts), node.clock.monotonic())
         counts = Counter((check.code, str(check.severity)) for check in judgement.findings)
         counts.update(_NOT_CHECKED for _ in judgement.unread)
         return FindingsCounted(tuple((code, severity, count) for (code, severity), count in sorted(counts.items())))

@@ -24,7 +24,7 @@ from caserver.server.authority.grants.claims import address_warnings, sharing_wa
 from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
-from caserver.server.state.stored.acl import new_id
+from caserver.server.state.stored.acl import ACLState, new_id
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, MACHINES_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
@@ -120,10 +120,15 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
     The answer also lists the first 15 hosts.
     """
     acl = await read_acls(node, call)
-    survey = await node.surveyor.current()
+    search = call.options.flags.get("search", "").lower()
+    return acl_reply(node, call, await status_of(node, acl, await node.surveyor.current(), search), acl)
+
+
+async def status_of(node: NodeView, acl: ACLState, survey: Survey, search: str = "") -> HostsStatus:
+    """Build the document."""
     failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
     now = epoch_seconds(node.clock)
-    search, found = call.options.flags.get("search", "").lower(), []
+    found = []
     counts = Counter[str]()
     for host in (host for host in acl.hosts.values() if host.expires_at is None):
         facts = _facts(host, survey.presence_of(host, now), now, node.log.state)
@@ -134,7 +139,7 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
             found.append((rank, host.name or "", host.id, host.credential))
         if counts["joined"] % _AT_ONCE == 0:
             await node.clock.sleep(0)
-    document = HostsStatus(
+    return HostsStatus(
         time=instant(now),
         joined=counts["joined"],
         join_tokens=sum(each.expires_at is not None for each in acl.hosts.values()),
@@ -150,7 +155,6 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
         matched=len(found),
         hosts=tuple(_with_reports(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
     )
-    return acl_reply(node, call, document, acl)
 
 
 def _facts(host: Host, seen: Sighting, now: int, state: CAState) -> set[str]:
