@@ -72,6 +72,7 @@ class Health(Struct, frozen=True):
     token_expires_at: float | None = None  # epoch seconds; None without a token, or if it never expires
     issuer_missing: bool = False  # the issuer of leaves was deleted; a new intermediate is necessary
     token_renews_at: float | None = None  # epoch seconds; None if a person must replace the token
+    token_file: str = ""  # from which the leader reads the token
     warnings: tuple[Problem, ...] = ()  # unlike ``problems``, they do not make the server degraded
 
 

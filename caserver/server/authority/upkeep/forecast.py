@@ -151,7 +151,7 @@ def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:
     overdue = renewal is None or renewal <= now
     yield Expiry(
         subject=f"{provider} token",
-        action="Replace the token: caserver connect ca update Token=@FILE" if renewal is None else "Renew it",
+        action=_replacement(health) if renewal is None else "Renew it",
         act_at=expires if renewal is None else int(renewal),
         expires_at=expires,
         automatic=renewal is not None,
@@ -166,3 +166,9 @@ def _shown(root: CARoot) -> str:
 def _last_third(not_before: int, not_after: int) -> int:
     """Return the instant from which a warning is useful: until then a short-lived certificate is expected to be replaced."""
     return not_after - (not_after - not_before) // 3
+
+
+def _replacement(health: Health) -> str:
+    if health.token_file:
+        return f"Write a new token into {health.token_file} on the leader"
+    return "Replace the token: caserver connect ca update Token=@FILE"

@@ -70,6 +70,7 @@ class HealthCheck:
             problems=tuple(problems),
             token_expires_at=expires,
             issuer_missing=any(code == "VaultIssuerMissing" for code, _ in problems),
+            token_file=str(self.session.endpoint.token_file or ""),
             token_renews_at=None if expires is None or needs_person else now.timestamp() + renews_in,
             warnings=self._token.warnings,
         )

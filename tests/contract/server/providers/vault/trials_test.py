@@ -168,3 +168,15 @@ async def test_with_a_limited_token_a_refused_leaf_is_a_fault_until_a_leaf_is_si
         assert "SigningFails" in await leader.reasons(), "a further trial would cost a further use"
         assert isinstance((await leader.execute(LEAF)).results[0], IssuedLeaf)
         assert "SigningFails" not in await leader.reasons()
+
+
+async def test_the_forecast_names_the_file_of_a_token_that_must_be_replaced(vault, access, files, tmp_path):
+    files[0].write_text(access.token(period="1h"))
+    async with vault_pair(vault, tmp_path, TokenFile="token") as (leader, _):
+        await leader.tried()
+        vault.server.ask("POST", "auth/token/revoke", {"token": files[0].read_text()})
+        await leader.tried()
+
+        assert f"Write a new token into {files[0]} on the leader" in [
+            found.action for found in leader.server.authority.expiries
+        ]
