@@ -240,11 +240,11 @@ READY_CODES = {
     ),
     "VaultTokenExpiring": Code(
         "The Vault token expires soon, and cannot be renewed.",
-        "caserver connect ca update Token=@FILE, or use AuthMethod; if a login is refused, follow the reason",
+        "caserver connect ca update Token=@FILE, or use AuthMethod; with TokenFile or a refused login, follow the reason",
     ),
     "VaultTokenRejected": Code(
         "The Vault token has expired or was revoked, or Vault refuses the login. No leaves are signed.",
-        "caserver connect ca update Token=@FILE; with AuthMethod, follow the reason",
+        "caserver connect ca update Token=@FILE; with AuthMethod or TokenFile, follow the reason",
         alert=_SIGNING,
     ),
     "VaultFilesRejected": Code(
@@ -290,6 +290,11 @@ CODES = READY_CODES | {
         "It is unknown whether a server can sign, for example because a trial would use up its credential.",
         "if the credential is the cause, give each server a token file (caserver help vault); otherwise follow the reason",
         _WARNING,
+    ),
+    "SecretTrialFails": Code(
+        "A server has just failed to open its sealed secret, or still waits for the key service. `SecretNotOpened` follows.",
+        "do not restart that server; its log has the command's error",
+        grace=GRACE,
     ),
     "VaultTokenLimited": Code(
         "The Vault token [will not last](providers.md#tokens-that-last), for example because it ends with its parent.",

@@ -93,14 +93,13 @@ def test_a_key_set_that_cannot_be_fetched(site):
 
 
 def test_a_sealing_key_that_no_longer_opens(site):
-    node = site.servers.followers()[0]
     site.sealed.transit.shut_out()
-    node.process.send_signal(signal.SIGHUP)  # in place of the regular check
 
-    assert re.search(rf"{node.name}\b.* -> .*reload the server", site.require_failures("SecretNotOpened"), re.DOTALL)
+    assert "then reload the server" in site.require_failures("SecretNotOpened")
 
     site.sealed.transit.admit()
-    node.process.send_signal(signal.SIGHUP)
+    for node in site.servers:
+        node.process.send_signal(signal.SIGHUP)
 
 
 def test_a_backup_directory_that_cannot_be_written(site):

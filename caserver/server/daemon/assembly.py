@@ -56,7 +56,7 @@ from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SecretComparer, SnapshotKeys
 from caserver.server.keys.token_key import TokenKey
-from caserver.server.node.conditions import Conditions
+from caserver.server.node.conditions import Conditions, OwnTrial
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -109,6 +109,7 @@ def assemble(
     certificate: Callable[[], Validity | None] = lambda: None,
     https_fault: Callable[[], str] = str,
     secret_problems: Callable[[], tuple[Problem, ...]] = tuple,
+    secret_trial: OwnTrial | None = None,
     key_history: Callable[[], KeyHistory] = KeyHistory,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
@@ -231,6 +232,7 @@ def assemble(
         key_sets=key_sets,
         leader=lambda: leader,
         settings=settings,
+        secret_trial=secret_trial,
         membership=lambda: health.membership_faults(),  # noqa: PLW0108 - it is built below
         clock=clock,
     )

@@ -12,6 +12,7 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -45,6 +46,7 @@ from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.keys.raft_keys import RaftKeys, StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
+from caserver.server.node.conditions import OwnTrial
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage.data_dir import REMOVED, Removed
@@ -197,6 +199,9 @@ class _Agent:
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
             secret_problems=self._sealed.problems,
+            secret_trial=OwnTrial(
+                partial(self._sealed.try_now, lambda: self._settings.config), self._sealed.trial_faults
+            ),
             key_history=lambda: secrets.history,
             trail=trail,
             backup_disk=DetachedWorkers(),

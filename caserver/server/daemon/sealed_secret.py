@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import TypeVar
 
@@ -22,6 +23,8 @@ from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
+from caserver.health.codes import GRACE
+from caserver.health.facts import Fault
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import SECRET_FILE
 from caserver.server.keys.sealed_secret import rescue
@@ -31,6 +34,8 @@ from caserver.server.keys.sealed_secret.verdicts import verdict
 
 START_RETRY = (1.0, 30.0)  # seconds until the first and the latest attempts of a start
 CHECK_RETRY = (10.0, 120.0)  # the same after a failed check
+_TRIAL_WAIT = 6.0  # seconds that a caller waits for a check
+_TRIAL_PAUSE = 2.0  # seconds for which callers get the result of the former one
 _KILLED_WITHIN = 2.0  # seconds
 _ORIGINAL, _COPY = Path("/etc/caserver/cluster_secret"), Path("/run/caserver-secret/cluster_secret")
 
@@ -62,14 +67,15 @@ class SealedSecret:
         self._stamps: tuple[object, ...] = ()  # of the original and the copy, when that copy was first seen
         self._rescheduled = asyncio.Event()
         self._one_at_a_time = asyncio.Lock()  # so that a slow check cannot replace a later verdict
+        self._trial: asyncio.Future[None] | None = None  # a check on request
+        self._tried_at = -inf  # monotonic, like the next member
+        self._pending_since = -inf  # when a trial has found the present fault
 
     def problems(self) -> tuple[tuple[str, str], ...]:
         """Return code and reason of each problem. Clients without a token see them, so they lack the command's output."""
         found = []
-        if self._fault:
-            found.append(
-                ("SecretNotOpened", f"{self._node} could not open its secret at the next start: {self._fault}")
-            )
+        if self._fault and self._pending_for() >= GRACE:
+            found.append(("SecretNotOpened", self._reason()))
         elif self._untried:
             found.append(
                 ("SecretNotOpened", f"{self._node} has not tried the secret of its next start: {self._untried}")
@@ -77,6 +83,40 @@ class SealedSecret:
         if self._is_plain:
             found.append(("SecretNotSealed", f"{self._node} has commands to seal its secret, but stores a plain one"))
         return tuple(found)
+
+    def trial_faults(self) -> list[Fault]:
+        """Return the fault of a recent trial, which a failover of the key service can cause. ``problems`` has it if it lasts."""
+        if self._fault and self._pending_for() < GRACE:
+            return [Fault("SecretTrialFails", self._reason(), self._pending_for())]
+        waited = self._clock.monotonic() - self._tried_at
+        if self._trial is not None and not self._trial.done() and waited >= _TRIAL_WAIT:
+            return [Fault("SecretTrialFails", f"{self._node} waits for the command that opens its secret", waited)]
+        return []
+
+    async def try_now(self, current: Callable[[], AgentConfig]) -> None:
+        """Check the next start now, because an operator may restart this server. Callers share one check."""
+        if self._stored.sealing is None:
+            return
+        now = self._clock.monotonic()
+        if self._trial is None or (self._trial.done() and now - self._tried_at >= _TRIAL_PAUSE):
+            self._tried_at = now
+            self._trial = asyncio.ensure_future(self._try(current))
+        await wait_at_most(self._clock, _TRIAL_WAIT, shielded(self._trial))
+
+    async def _try(self, current: Callable[[], AgentConfig]) -> None:
+        async with self._one_at_a_time:
+            had_fault = bool(self._fault)
+            await self._check(current())
+            self._tried_at = self._clock.monotonic()
+            if self._fault and not had_fault:
+                self._pending_since = self._tried_at
+                self._rescheduled.set()
+
+    def _pending_for(self) -> float:
+        return self._clock.monotonic() - self._pending_since
+
+    def _reason(self) -> str:
+        return f"{self._node} could not open its secret at the next start: {self._fault}"
 
     async def at_start(self) -> AgentConfig:
         """Return the settings with plain secrets. Keep trying until cancelled, with the settings as they are each time."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from typing import NamedTuple
 
 from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock
@@ -23,6 +24,13 @@ from caserver.server.operations.table import Handlers
 from caserver.server.state.log import Log
 
 
+class OwnTrial(NamedTuple):
+    """A trial that a higher room makes."""
+
+    run: Callable[[], Awaitable[None]]
+    faults: Callable[[], Iterable[Fault]]
+
+
 class Conditions:
     """Describes this server, and asks the others."""
 
@@ -34,6 +42,7 @@ class Conditions:
         key_sets: KeySets,
         leader: Callable[[], LeaderClient],
         settings: Callable[[], AgentConfig],
+        secret_trial: OwnTrial | None,
         membership: Callable[[], Iterable[Fault]],
         clock: Clock,
     ) -> None:
@@ -43,6 +52,7 @@ class Conditions:
         self._key_sets = key_sets
         self._leader = leader
         self._settings = settings
+        self._secret_trial = secret_trial
         self._membership = membership
         self._clock = clock
         self.handlers: Handlers = {ReadCondition: self._answer}
@@ -51,7 +61,8 @@ class Conditions:
         """Return the condition of this server."""
         if request.tries:
             fetches = [self._key_sets.fetch_now()] if self._log.leadership.is_leader else []
-            await asyncio.gather(self._authority.try_signing(), *fetches)
+            openings = [self._secret_trial.run()] if self._secret_trial else []
+            await asyncio.gather(self._authority.try_signing(), *fetches, *openings)
         elif self._authority.ability.unchecked == NOT_TRIED:  # in the second after a start, an election or a change
             await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
         settings = self._settings()
@@ -84,6 +95,8 @@ class Conditions:
         return ConditionRead(await self.own(request))
 
     def _of_trials(self, *, names_methods: bool) -> Iterator[Fault]:
+        if self._secret_trial:
+            yield from self._secret_trial.faults()
         in_ready = dict(self._authority.degraded)
         for symptom in self._authority.ability.symptoms:
             if has_grace(symptom.code) or symptom.code not in in_ready:

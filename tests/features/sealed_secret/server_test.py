@@ -330,3 +330,26 @@ def test_no_server_is_asked_while_the_commands_fail(server, service):
     assert main(["secret", "seal", "-no-reload", f"-config-file={server.settings}"], {}) == 1
 
     assert list(server.data_dir.iterdir()) == []
+
+
+@pytest.mark.parametrize(("afterwards", "codes"), [(DOWN, ["SecretNotOpened"]), ("", [])])
+async def test_a_trial_on_request_is_pending_until_later_checks_decide(server, service, afterwards, codes):
+    async with server.running():
+        service.before("open", DOWN)
+
+        await server.sealed.try_now(lambda: server.reloading.config)
+
+        assert ([fault.code for fault in server.sealed.trial_faults()], server.codes) == (["SecretTrialFails"], [])
+        service.before("open", afterwards)
+        await server.clock.advance(30)
+        assert (server.sealed.trial_faults(), server.codes) == ([], codes)
+
+
+async def test_callers_in_a_loop_share_one_trial(server, service):
+    async with server.running():
+        before = len(service.calls)
+
+        for _ in range(3):
+            await server.sealed.try_now(lambda: server.reloading.config)
+
+        assert len(service.calls) == before + 1

@@ -87,7 +87,8 @@ class HealthSite:
         seen = {}
 
         def are_shown() -> bool | None:
-            self.of_route(self.servers.nodes[0], "?try")  # an idle cluster would take minutes
+            if {code for code, _ in _faults(self.of_route(self.servers.nodes[0]))} != set(codes):
+                self.of_route(self.servers.nodes[0], "?try")  # an idle cluster would take minutes
             seen["page"] = self.of_page()
             for node in self.servers:
                 seen[f"route of {node.name}"] = self.of_route(node)
