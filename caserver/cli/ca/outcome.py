@@ -12,7 +12,7 @@ from math import inf
 from caserver.cli import progress
 from caserver.cli.api import API
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.flags import Flag, Parsed, UsageError
+from caserver.cli.flags import Flag, Kind, Parsed, UsageError
 from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
 from caserver.common.text.fields import go_duration
@@ -29,6 +29,7 @@ WAIT_FLAG = Flag(
     "wait",
     f"Longest wait for the outcome of a new fault, such as a server that may only restart. The default is {_DEFAULT:g}s.",
     placeholder="duration",
+    kind=Kind.DURATION,
 )
 
 

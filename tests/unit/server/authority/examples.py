@@ -265,6 +265,8 @@ _SIMPLE = (
     cluster.ReadServers(),
     cluster.ReadBackups(),
     health.ReadProblems(),
+    health.ReadCondition(tries=False, names_methods=True),
+    health.CountFindings(),
     cluster.ReadAudit(1),
     cluster.CheckKey("consul"),
     cluster.ReadDeviceUse(),

@@ -8,6 +8,7 @@ from msgspec.structs import astuple, replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
+from caserver.health.facts import Condition, Fault
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.pki.post_quantum.trial import Trial, TrialLeaf
 from caserver.server.acl.permissions import Caller
@@ -111,6 +112,8 @@ REQUESTS: list[Request[Any]] = [
     cluster.FinishUpgrade(),
     cluster.ReadBackups(),
     health.ReadProblems(),
+    health.ReadCondition(tries=False, names_methods=True),
+    health.CountFindings(),
     cluster.CheckKey("pkcs11", "label", b"public key"),
     cluster.ReadDeviceUse(),
     acl.OfferACLMode(False, SECRET, b"h" * 32),
@@ -167,6 +170,8 @@ ANSWERS: list[Answer] = [
     cluster.UpgradeFinished(2, 12),
     cluster.ServersRead((SERVER,)),
     cluster.KeyChecked("n2 cannot sign", signs_today=False, may_lead=True),
+    health.ConditionRead(Condition("n1", True, (Fault("SigningFails", "refused", 1.5),), "", True, False)),
+    health.FindingsCounted((("SigningFails", "pending", 1),)),
     health.ProblemsRead((("AuditFailed", "the disk is full"),)),
     cluster.DeviceUse(logs_in=True, refusal=b"{}", key_made_ago=0.5),
     cluster.BackupsRead((("BackupOverdue", "the disk is full"),)),
