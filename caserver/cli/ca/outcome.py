@@ -7,15 +7,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from math import inf
 
 from caserver.cli import progress
 from caserver.cli.api import API
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.flags import Flag, Kind, Parsed, UsageError
+from caserver.cli.durations import seconds_of
+from caserver.cli.flags import Flag, Kind, Parsed
 from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
-from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import printable
 from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement
@@ -23,7 +22,6 @@ from caserver.pki.checks import Severity
 
 _POLL = 1.0  # seconds
 _DEFAULT = GRACE + 5  # seconds
-_WAIT_MAX = 3600  # seconds
 
 WAIT_FLAG = Flag(
     "wait",
@@ -35,15 +33,8 @@ WAIT_FLAG = Flag(
 
 def longest_wait(parsed: Parsed) -> float:
     """Return the seconds of ``-wait``."""
-    if "wait" not in parsed.given:
-        return _DEFAULT
-    try:
-        seconds = go_duration(parsed.text("wait"))
-    except ValueError:
-        seconds = inf
-    if not 0 <= seconds <= _WAIT_MAX:
-        raise UsageError(f'invalid value "{parsed.text("wait")}" for -wait: use a duration from 0s to 1h')
-    return seconds
+    seconds = seconds_of(parsed, "wait")
+    return _DEFAULT if seconds is None else seconds
 
 
 def await_outcome(

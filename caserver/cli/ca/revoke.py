@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from math import inf
 
 from caserver.cli import progress
 from caserver.cli.api import API, api_flags
@@ -19,17 +18,16 @@ from caserver.cli.ca.revoke_narrator import UNFINISHED
 from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_texts import hold_text, plan_text, result_text
 from caserver.cli.ca.revoke_watch import Watch, finishing
+from caserver.cli.durations import seconds_of
 from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.lists import SHORT_ID
 from caserver.cli.output import complain, escaped, format_flag, say_now, show, warn, with_short_remedies
 from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client.client import new_idempotency_key
-from caserver.common.text.fields import go_duration
 from caserver.former import keep_names
 from caserver.health.holders import FINISHING_LEVEL, SETTLE
 
-_SETTLE_MAX = 3600  # seconds, like exec_roots_spread
 _NAMES = ("host", "service", "accessor-id")
 _LISTS = {"host": ("host", "ID"), "accessor-id": ("token", "AccessorID")}  # flag -> kind, and the member with its ID
 _NOT_WITH_HOLD = (
@@ -63,7 +61,7 @@ def _revoke(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if parsed.switch("hold"):
         return _hold(parsed, environ)
     query = _query(parsed)
-    settle = _settle(parsed)
+    settle = seconds_of(parsed, "settle")
     api = API(parsed, environ)
     query = {name: _whole_id(api, name, value) for name, value in query.items()}
     read_level = partial(cluster_level, api, _FAILURE)
@@ -188,18 +186,6 @@ def _revoked(api: API, kind: str) -> dict[str, str]:
         matches = (re.fullmatch(rf"{kind} (?:(\S+) \()?([0-9a-f-]{{36}})\)?", each) for each in plan["Stolen"])
         return {each[2]: (each[1] or "").lower() for each in matches if each}
     return {}
-
-
-def _settle(parsed: Parsed) -> float | None:
-    if "settle" not in parsed.given:
-        return None
-    try:
-        seconds = go_duration(parsed.text("settle"))
-    except ValueError:
-        seconds = inf
-    if not 0 <= seconds <= _SETTLE_MAX:
-        raise UsageError(f'invalid value "{parsed.text("settle")}" for -settle: use a duration from 0s to 1h')
-    return seconds
 
 
 COMMANDS = (
