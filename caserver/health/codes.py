@@ -255,6 +255,7 @@ READY_CODES = {
     "VaultRootChanged": Code(
         "In Vault, the engine at `RootPKIPath` is gone, or another root has become its default issuer.",
         "caserver connect ca rotate uses the new default; or undo the change in Vault",
+        grace=GRACE,
     ),
     "VaultIssuerMissing": Code(
         "Somebody has deleted caserver's intermediate (its issuer) in Vault.",
@@ -314,7 +315,7 @@ CODES = READY_CODES | {
         "check that this server reaches the forward port of the leader, and read the logs of both",
     ),
     "ServerSilent": Code(
-        "A server is connected, but does not answer the requests of the server that judges.",
+        "A server is connected, but has not told the result of its trial.",
         "check that the servers reach its forward port, and read its log",
         grace=GRACE,
     ),

@@ -11,6 +11,7 @@ from caserver.pki.checks import Check
 
 TOO_OLD = "a server runs release 0.3.0 or older"
 NO_ACL_READ = "the token lacks acl:read"
+NOT_TRIED = "not tried yet"
 HOSTS = "the hosts"
 REPORTS = "the reports of workload agents"
 
@@ -55,6 +56,7 @@ class Facts:
     problems: Any = ()  # the Degraded of /v1/status/ready
     is_led: bool = True  # health and forecast are those of the leader
     leader_fault: str = ""  # why the requests to a known leader have failed
+    lag: str = ""  # why the state of the server that answers is outdated
     health: Any = field(default_factory=dict)
     forecast: Any = field(default_factory=dict)
     upgrade: Any = field(default_factory=dict)

@@ -7,7 +7,11 @@ from math import inf
 from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement
 
-_GAP_MAX = 20.0  # seconds between two looks; after a longer gap, the fault may be a new one
+_RECURRING = {
+    "NoLeader",
+    "ServerUnreachable",
+}  # their ages are exact, and each step of a rolling restart causes them anew
+_GAP_MAX = 35.0  # seconds between two looks; after a longer gap, the fault may be a new one
 
 
 class Sightings:
@@ -20,7 +24,11 @@ class Sightings:
     def aged(self, judgement: Judgement, now: float) -> Judgement:
         """Note a look. A pending finding becomes a failure if every look has found it for ``GRACE`` seconds."""
         former = self._since if now - self._looked_at <= _GAP_MAX else {}
-        pending = {check: (check.code, check.subject) for check in judgement.checks if check.is_pending}
+        pending = {
+            check: (check.code, check.subject)
+            for check in judgement.checks
+            if check.is_pending and check.code not in _RECURRING
+        }
         self._since = {key: former.get(key, now) for key in pending.values()}
         self._looked_at = now
         overdue = {check for check, key in pending.items() if now - self._since[key] >= GRACE}

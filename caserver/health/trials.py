@@ -7,7 +7,7 @@ from typing import Any
 
 from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problems
 from caserver.health.codes import READY_CODES, finding, has_grace
-from caserver.health.facts import Condition, Facts
+from caserver.health.facts import NOT_TRIED, Condition, Facts
 from caserver.health.holders import revocation_remedy
 from caserver.pki.checks import Check
 
@@ -59,6 +59,8 @@ def _without_leader(facts: Facts, here: Condition) -> Iterator[Any]:
     """A look without the leader's view never passes, because it does not show whether the CA signs."""
     if any(problem["Code"] == "LogStalled" for problem in facts.problems):  # that is the cause, and a failure
         return
+    if facts.lag:
+        yield {"Code": "ServerBehind", "Reason": facts.lag, "Lasted": 0.0}
     if facts.leader_fault:
         yield {"Code": "LeaderUnreachable", "Reason": facts.leader_fault}
     elif not (facts.is_led or any(fault.code == "NoLeader" for fault in here.faults)):  # it was lost during the look
@@ -77,14 +79,11 @@ def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:
         return []
     untried = {condition.server: condition.untried for condition in facts.conditions if condition.untried}
     untried |= dict.fromkeys(facts.unasked, "servers share their trials only after the upgrade is finished")
-    found = [
-        finding("ServerSilent", SIGNING, f"not checked on {server}: it did not answer", lasted=0.0, subject=server)
-        for server in facts.silent
-    ]
-    found += [
-        finding("SigningNotChecked", SIGNING, f"not checked on {server}: {reason}", subject=server)
-        for server, reason in sorted(untried.items())
-    ]
+    untried |= dict.fromkeys(facts.silent, "it did not answer")
+    found = []
+    for server, reason in sorted(untried.items()):
+        code = "ServerSilent" if server in facts.silent or reason == NOT_TRIED else "SigningNotChecked"
+        found.append(finding(code, SIGNING, f"not checked on {server}: {reason}", lasted=0.0, subject=server))
     return found or _passed(facts, reported)
 
 

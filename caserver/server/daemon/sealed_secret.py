@@ -34,6 +34,7 @@ from caserver.server.keys.sealed_secret.verdicts import verdict
 
 START_RETRY = (1.0, 30.0)  # seconds until the first and the latest attempts of a start
 CHECK_RETRY = (10.0, 120.0)  # the same after a failed check
+_PENDING_RETRY = 4.0  # seconds between the checks that decide whether the fault of a trial lasts
 _TRIAL_WAIT = 6.0  # seconds that a caller waits for a check
 _TRIAL_PAUSE = 2.0  # seconds for which callers get the result of the former one
 _KILLED_WITHIN = 2.0  # seconds
@@ -68,7 +69,8 @@ class SealedSecret:
         self._rescheduled = asyncio.Event()
         self._one_at_a_time = asyncio.Lock()  # so that a slow check cannot replace a later verdict
         self._trial: asyncio.Future[None] | None = None  # a check on request
-        self._tried_at = -inf  # monotonic, like the next member
+        self._tried_at = -inf  # monotonic, like the next members
+        self._next_trial_at = -inf
         self._pending_since = -inf  # when a trial has found the present fault
 
     def problems(self) -> tuple[tuple[str, str], ...]:
@@ -98,7 +100,7 @@ class SealedSecret:
         if self._stored.sealing is None:
             return
         now = self._clock.monotonic()
-        if self._trial is None or (self._trial.done() and now - self._tried_at >= _TRIAL_PAUSE):
+        if self._trial is None or (self._trial.done() and now >= self._next_trial_at):
             self._tried_at = now
             self._trial = asyncio.ensure_future(self._try(current))
         await wait_at_most(self._clock, _TRIAL_WAIT, shielded(self._trial))
@@ -107,9 +109,11 @@ class SealedSecret:
         async with self._one_at_a_time:
             had_fault = bool(self._fault)
             await self._check(current())
-            self._tried_at = self._clock.monotonic()
+            now = self._clock.monotonic()
+            is_slow_success = now - self._tried_at >= _TRIAL_WAIT and not self._fault  # its caller has yet to see it
+            self._next_trial_at = now + (GRACE if is_slow_success else _TRIAL_PAUSE)
             if self._fault and not had_fault:
-                self._pending_since = self._tried_at
+                self._pending_since = now
                 self._rescheduled.set()
 
     def _pending_for(self) -> float:
@@ -152,6 +156,7 @@ class SealedSecret:
                 doubt = self._untried and f"it has not tried the secret of its next start: {self._untried}"
                 return replace(fresh, cluster_secrets=secrets), doubt
             finally:
+                self._pending_since = -inf
                 self._rescheduled.set()
 
     async def _rescue(self, fresh: AgentConfig, in_use: tuple[Secret, ...]) -> None:
@@ -179,6 +184,8 @@ class SealedSecret:
                 await self._rescheduled.wait()
                 continue
             pause = sealing.check_interval if sealing else CHECK_RETRY[1]
+            if self._fault and self._pending_for() < GRACE:
+                pause = min(pause, _PENDING_RETRY)
             try:
                 await within(self._clock, backoff.next(pause) if self._fault else pause, self._rescheduled.wait())
             except TimeoutError:

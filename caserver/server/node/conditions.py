@@ -10,12 +10,11 @@ from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
 from caserver.health.codes import READY_CODES, finding, has_grace
-from caserver.health.facts import Condition, Fault
+from caserver.health.facts import NOT_TRIED, Condition, Fault
 from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.authority import Authority
-from caserver.server.authority.upkeep.signing_trials import NOT_TRIED
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.health import ConditionRead, ReadCondition

@@ -21,6 +21,8 @@ from caserver.common.environment import InlineWorkers, release
 from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
 from caserver.server.internode.releases import Release
+from caserver.server.node.frames import encode_answer
+from caserver.server.operations.cluster import ReadAt
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.status import PeerStatus
 from tests.contract.acl_world import MASTER, get, put, secret_of
@@ -379,3 +381,35 @@ async def test_a_leader_that_is_lost_during_a_look_is_pending(site):
     site.world.hop.before = site.world.log.step_down  # after this server has described itself
 
     assert await site.of_route() == {"NoLeader": "pending"}
+
+
+async def test_separate_elections_do_not_add_up():
+    async with site_of() as site:
+        for _ in range(3):
+            site.world.log.step_down()
+            await settle()
+            assert await site.of_route() == {"NoLeader": "pending"}
+            site.world.log.become_leader()
+            await site.world.clock.advance(GRACE / 2)
+
+
+async def test_an_unfinished_first_trial_is_pending():
+    async with site_of() as site:
+        site.provider.hang = asyncio.Event()
+        asking = asyncio.ensure_future(site.of_route())
+        while "sign_leaves" not in site.provider.calls:
+            await settle()
+
+        await site.world.clock.advance(1)
+
+        assert await asking == {"ServerSilent": "pending"}
+
+
+async def test_a_follower_that_catches_up_does_not_blame_the_network():
+    async with site_of("n2") as site:
+        present = encode_answer(ReadAt(site.world.log.state.index))
+        ahead = encode_answer(ReadAt(site.world.log.state.index + 1))
+        site.world.hop.alter_answer = lambda frame: ahead if frame == present else frame
+
+        assert await site.of_metric() == {}
+        assert await site.while_time_passes(site.of_route()) == {"ServerBehind": "pending"}

@@ -353,3 +353,45 @@ async def test_callers_in_a_loop_share_one_trial(server, service):
             await server.sealed.try_now(lambda: server.reloading.config)
 
         assert len(service.calls) == before + 1
+
+
+async def test_a_failed_reload_ends_the_grace_of_a_trial(server, service):
+    async with server.running():
+        service.before("open", DOWN)
+        await server.sealed.try_now(lambda: server.reloading.config)
+
+        await server.sealed.at_reload(server.reloading.config)
+
+        assert server.codes == ["SecretNotOpened"]
+
+
+async def test_the_end_of_a_short_outage_is_noticed_within_the_grace(server, service):
+    async with server.running():
+        service.before("open", DOWN)
+        await server.sealed.try_now(lambda: server.reloading.config)
+        await server.clock.advance(13)
+        service.before("open", "")
+
+        await server.clock.advance(5)
+
+        assert (server.sealed.trial_faults(), server.codes) == ([], [])
+
+
+async def test_a_slow_trial_that_has_passed_is_not_repeated_at_once(tmp_path, service):
+    class SlowThreads(InlineWorkers):
+        seconds = 0
+
+        async def run(self, function, *arguments):
+            await server.clock.sleep(self.seconds)
+            return await super().run(function, *arguments)
+
+    server = Server(tmp_path, service, threads := SlowThreads())
+    async with server.running():
+        threads.seconds = 4
+        pending = []
+        for _ in range(2):
+            await asyncio.gather(server.sealed.try_now(lambda: server.reloading.config), server.clock.advance(7))
+            pending.append(len(server.sealed.trial_faults()))
+            await server.clock.advance(10)
+
+    assert pending == [1, 0]

@@ -10,21 +10,21 @@ from typing import Any
 from msgspec import json
 
 from caserver.common.environment import epoch_seconds
-from caserver.errors import CaserverError
+from caserver.errors import CaserverError, Unavailable
 from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, ManagementToken
-from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Permission
+from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.documents.ca import Cleanups, Roots, instant
 from caserver.server.api.documents.debug_config import debug_config
-from caserver.server.api.freshness import confirm
+from caserver.server.api.freshness import reached
 from caserver.server.api.handlers import algorithms, connect_ca, holders, hosts, jwts, operator, upgrade
 from caserver.server.api.handlers.revocation import RevocationStatus
 from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.authority.cluster_servers import servers
 from caserver.server.operations.ca import ReadCleanups, ReadForecast, ReadRevocation
-from caserver.server.operations.cluster import ReadServers
+from caserver.server.operations.cluster import ReadIndex, ReadServers
 from caserver.server.operations.health import ReadCondition
 from caserver.server.operations.request import Request
 from caserver.server.state.machine.revocation import is_unfinished
@@ -85,19 +85,23 @@ class Gathering:
         return set(peers) - {condition.server for condition in self._facts.conditions}
 
     def _note_silent(self, silent: set[str]) -> None:
-        """Note the servers whose trials are unknown, unless another check names them or their key is in the state."""
+        """Note the servers whose trials are unknown, unless another check names them or they have no credentials of their own."""
         facts = self._facts
         healthy = {server["Name"] for server in facts.health.get("Servers", ()) if server["Healthy"]}
         root = self._node.log.state.active_root
         if facts.level >= ReadCondition.operation.level:
             facts.silent = sorted(silent & healthy)
-        elif root is not None and root.backend and not root.key_name:
+        elif self._node.settings().sealing or (root is not None and root.backend and not root.key_name):
             facts.unasked = sorted(silent & healthy)
 
     async def _read_leader(self) -> None:
         node = self._node
         facts = self._facts
-        await confirm(node)
+        present = await node.leader.execute(Caller(), ReadIndex())
+        try:
+            await reached(node, present.index)
+        except Unavailable:
+            facts.lag = f"{node.node_name} lacks the latest changes"
         found = await self._ask_leader(ReadServers())
         expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
         health, forecast = await asyncio.gather(operator.health_of(node, found), connect_ca.forecast_of(node, expiries))

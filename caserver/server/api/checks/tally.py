@@ -16,7 +16,7 @@ from caserver.health.judgement import judge
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import NodeView
 from caserver.server.api.checks.gathering import Gathering
-from caserver.server.api.freshness import confirm
+from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.health import CountFindings, FindingsCounted
 from caserver.server.operations.table import Handlers
 
@@ -87,7 +87,7 @@ class Tally:
 async def _of_leader(node: NodeView) -> FindingsCounted:
     """Ask the leader for its counts. The first request waits out an election, so its failure is a fault."""
     try:
-        await confirm(node)
+        await node.leader.execute(Caller(), ReadIndex())
     except CaserverError:
         return _UNKNOWN if node.log.leadership.leader is None else _CUT_OFF
     if node.log.state.level < CountFindings.operation.level:

@@ -16,6 +16,7 @@ import structlog
 from caserver.common.awaiting import first, shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Corrupt, NotInitialized
+from caserver.health.facts import NOT_TRIED
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.key_reach import KeyReach
@@ -25,7 +26,6 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.model import HOUR, CAState, Index
 
-NOT_TRIED = "not tried yet"
 TIMEOUT = 5.0  # seconds for one trial
 PAUSE_MIN = 1.0  # seconds between an occasion and its trial, and between the trials of callers
 RETRY = 2.0  # seconds after a failed trial
