@@ -204,7 +204,7 @@ def test_one_server_seals_its_secret_beside_the_third_release_which_never_takes_
         n1.config_file.write_text(json.dumps({**settings, "cluster_secret_seal": service.commands}))
         cli(n1, f"secret seal -no-reload -config-file={n1.config_file}")
         service.before("open", DOWN)
-        assert "Not in force: cluster_secret" in cli(n1, "reload")
+        assert "Not in force: cluster_secret" in cli(n1, "reload", code=1)
         assert level(n2) == THIRD_LEVEL
         for asked, program in ((n2, CURRENT), (n3, third)):
             assert "SecretNotOpened: n1 could not open" in cli(asked, "connect ca doctor", code=1, program=program)

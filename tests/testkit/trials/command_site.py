@@ -39,16 +39,17 @@ COMMANDS: Mapping[str, frozenset[str]] = {
         (
             *("version", "help backup", "completion bash", "connect ca get-config", "connect ca roots"),
             *("config", "roots", "hosts", "holders", "services", "cluster", "partners", "policies", "auth-methods"),
-            *("status", "doctor", "forecast", "upgrade", "reload", "rotate -dry-run"),
+            *("status", "forecast", "upgrade", "reload", "rotate -dry-run"),
             *("cert web", "cert web -cert-out={new}.crt -key-out={new}.key", "sign web.csr"),
             *("invite -service=web", "jwt web -audience=shop", "restore -dry-run first.snap"),
         ),
         frozenset(),
     ),
     **dict.fromkeys(
-        ("partners string", "backup backup.snap", "backup inspect first.snap", "tokens", "review"),
+        ("partners string", "backup inspect first.snap", "tokens", "review"),
         frozenset({"msgspec"}),
     ),
+    **dict.fromkeys(("doctor", "backup backup.snap"), _FOR_KEYS),  # in an admin shell, they derive the folder's key ID
     **dict.fromkeys(("keygen", f"audit verify {_CONFIG} stopped/audit.log"), _FOR_KEYS),
     **dict.fromkeys(
         (
