@@ -42,7 +42,7 @@ UNWRITTEN = "Nothing was written"
 
 
 class Origin(NamedTuple):
-    """What the cluster that ``init`` writes begins with."""
+    """The starting point of the cluster that ``init`` writes."""
 
     settings: dict[str, object]
     sealing: Sealing | None  # the commands of the new cluster

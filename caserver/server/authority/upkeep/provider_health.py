@@ -46,7 +46,7 @@ class Symptom(Struct, frozen=True):
 
 
 class Ability(Struct, frozen=True):
-    """What this server knows about its ability to sign."""
+    """The ability of this server to sign, by its latest trial and health check."""
 
     symptoms: tuple[Symptom, ...]
     unchecked: str  # why no trial was made; empty if one was, or if there is no root yet

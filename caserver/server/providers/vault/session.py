@@ -80,7 +80,7 @@ class Lease(Struct, frozen=True):
 
 
 class Trial(Struct):
-    """What has happened to the requests of one trial."""
+    """The outcome of the requests of one trial."""
 
     was_denied: bool = False  # the token is invalid, or lacks a permission
 

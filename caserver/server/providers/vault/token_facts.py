@@ -1,4 +1,4 @@
-"""What Vault says about a token, and where the token comes from. Both decide the advice for operators."""
+"""The limits and the source of a Vault token. Both decide the advice for operators."""
 
 from __future__ import annotations
 

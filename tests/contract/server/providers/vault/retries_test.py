@@ -1,4 +1,4 @@
-"""Which requests a connection repeats after the status 503."""
+"""Retries of a connection after the status 503."""
 
 from __future__ import annotations
 

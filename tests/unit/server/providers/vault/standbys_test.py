@@ -1,4 +1,4 @@
-"""Which requests are sent again for the active server of a Vault cluster."""
+"""Retries that make a standby forward a request to the active Vault server."""
 
 from __future__ import annotations
 
