@@ -8,16 +8,18 @@ import pytest
 
 from caserver.errors import InvalidConfig
 from tests.contract.server.providers.vault.steps import refusal
-from tests.testkit.doubles.scripted_tcp import OK, saying, serving
+from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab
 
 
 @pytest.mark.parametrize("version", ["0.11.6", "1.1.3", "1.10.11+ent"])
 async def test_a_vault_without_several_issuers_is_refused_by_its_version(vault: VaultLab, version: str) -> None:
-    reply = OK + b'Connection: close\r\n\r\n{"version": "%b"}' % version.encode()
-    with serving(saying(reply)) as address, pytest.raises(InvalidConfig) as caught:
-        await vault.provider(vault.configuration(address=address)).inspect()
+    with scripted_server() as server:
+        server.headers["Content-Type"] = "application/json"
+        server.answers(f'{{"version": "{version}"}}')
+        with pytest.raises(InvalidConfig) as caught:
+            await vault.provider(vault.configuration(address=f"http://{server.address}")).inspect()
     assert f"is Vault {version}" in caught.value.detail
     assert "1.11 or later" in caught.value.detail
 
