@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import select
+import selectors
 import socket
 import socketserver
 import threading
@@ -42,8 +42,10 @@ class _Tunnel(socketserver.StreamRequestHandler):
             if b" 200 " not in proxy.answer:
                 client.recv(1)
                 return
-            with socket.create_connection(("127.0.0.1", proxy.port)) as server:
-                while data := (source := select.select([client, server], [], [])[0][0]).recv(1 << 16):
+            with socket.create_connection(("127.0.0.1", proxy.port)) as server, selectors.DefaultSelector() as ready:
+                ready.register(client, selectors.EVENT_READ)
+                ready.register(server, selectors.EVENT_READ)
+                while data := (source := ready.select()[0][0].fileobj).recv(1 << 16):
                     proxy.carried += data if source is client else b""
                     (server if source is client else client).sendall(data)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import socketserver
 import ssl
@@ -76,8 +77,12 @@ def saying(reply: bytes) -> Script:
 
 
 def read_request(connection: socket.socket) -> bytes:
-    """Read the head of a request. Closing a connection with unread data would discard the answer."""
+    """Read a whole request. Closing a connection with unread data would discard the answer."""
     read = b""
     while b"\r\n\r\n" not in read and (more := connection.recv(65536)):
+        read += more
+    head, _, _ = read.partition(b"\r\n\r\n")
+    length = re.search(rb"(?i)\r\ncontent-length: *(\d+)", head)
+    while length and len(read) < len(head) + 4 + int(length[1]) and (more := connection.recv(65536)):
         read += more
     return read
