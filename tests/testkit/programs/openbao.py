@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.testkit.processes.cluster import LOOPBACK, free_ports, is_free, wait_for
+from tests.testkit.processes.cluster import LOOPBACK, free_ports, give_back, wait_for
 
 ROOT_TOKEN = "may-do-everything"
 READY_WITHIN = 60.0  # seconds; raft storage needs its first election
@@ -56,9 +56,12 @@ def unique(name: str) -> str:
 
 def adjacent_ports() -> int:
     """Return a free port whose successor is free, too: a server in memory uses both."""
-    for port in free_ports(200):
-        if is_free(port + 1):
+    for _ in range(200):
+        (port,) = free_ports(1)
+        (second,) = free_ports(1, preferred=[port + 1])
+        if second == port + 1:
             return port
+        give_back([port, second])
     raise AssertionError("no two free ports beside each other")
 
 
