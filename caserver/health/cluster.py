@@ -18,6 +18,7 @@ _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advis
 _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
 
+EXPIRY_CODES = {1: "ExpiresNow", 7: "ExpiresSoon", 30: "ExpiresLater"}  # by the days within which a person must act
 WARNINGS = {name for name, code in READY_CODES.items() if code.severity is Severity.WARNING}
 NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
 REMEDIES = {name: code.remedy for name, code in READY_CODES.items()}
@@ -103,10 +104,11 @@ def check_expiry(forecast: Any) -> list[Check]:
     """Check that nothing expires unless a person acts soon: the answer of ``/v1/connect/ca/forecast``."""
     found, events = list[Check](), forecast["Events"]
     for each in events:
-        if each["Urgent"] or each["Problem"]:
+        by_notice = EXPIRY_CODES.get(each.get("NoticeDays"))  # release 0.4.0 sends only Urgent
+        if by_notice or each["Urgent"] or each["Problem"]:
             why = f", and its renewal fails: {each['Problem']}" if each["Problem"] else ""
             expires = datetime.fromisoformat(each["ExpiresAt"])
-            code = "RenewalFails" if each["Automatic"] else "ExpiresSoon"
+            code = "RenewalFails" if each["Automatic"] else by_notice or "ExpiresSoon"
             remedy = "" if each["Automatic"] else each["Action"]  # otherwise it is an action of caserver
             subject = each["Subject"]
             found.append(finding(code, "expiry", f"{subject} expires{why}", remedy, fails_at=expires, subject=subject))

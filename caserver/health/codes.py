@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from math import inf
 from typing import NamedTuple
@@ -14,6 +15,7 @@ READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 _WARNING = Severity.WARNING
 _SIGNING = "SigningAtRisk"
 _IN_FINDING = "depends on the cause; the finding has it"
+_RUN_COMMAND = "run the command in the finding"
 _REPAIR_KEY_SET = "let the servers reach that address, or correct it with caserver acl auth-method update"
 
 
@@ -25,6 +27,7 @@ class Code(NamedTuple):
     severity: Severity = Severity.FAILURE
     grace: float = 0.0  # seconds for which it is only pending
     alert: str = ""  # without "Caserver"; empty: see ``alert_of``
+    replaces: str = ""  # a released code that is less exact; only the released routes then list that code
 
 
 # /v1/status/ready lists these, too. Load balancers read that route, so new findings do not belong here.
@@ -253,7 +256,8 @@ READY_CODES = {
         "correct the files",
     ),
     "VaultRootChanged": Code(
-        "In Vault, the engine at `RootPKIPath` is gone, or another root has become its default issuer.",
+        "In Vault, the engine at `RootPKIPath` is gone, or another root has become its default issuer. While the active "
+        "root still exists there, the verdict has only the warning `VaultRotationUnfinished`.",
         "caserver connect ca rotate uses the new default; or undo the change in Vault",
         grace=GRACE,
     ),
@@ -302,6 +306,12 @@ CODES = READY_CODES | {
         "replace the token, as the reason says",
         _WARNING,
     ),
+    "VaultRotationUnfinished": Code(
+        "The engine at `RootPKIPath` has a new default issuer, which caserver does not use yet. The former issuer still works.",
+        "run the command in the reason; keep the former issuer in Vault until then",
+        _WARNING,
+        replaces="VaultRootChanged",
+    ),
     "KeySetUnavailable": Code(
         "The leader cannot fetch the keys of an auth method, so its logins fail.", _REPAIR_KEY_SET, grace=GRACE
     ),
@@ -337,11 +347,16 @@ CODES = READY_CODES | {
         _IN_FINDING,
         _WARNING,
     ),
-    "ExpiresSoon": Code(
-        "A person must replace a certificate or token [within a week](roots.md#what-expires).",
-        "run the command in the finding",
+    "ExpiresLater": Code(
+        "A person must replace a [certificate or token](roots.md#what-expires) within 30 days.",
+        _RUN_COMMAND,
+        _WARNING,
         alert="ReplaceSoon",
     ),
+    "ExpiresSoon": Code(
+        "A person must replace a certificate or token within a week.", _RUN_COMMAND, alert="ReplaceSoon"
+    ),
+    "ExpiresNow": Code("A person must replace a certificate or token within a day.", _RUN_COMMAND, alert="ReplaceNow"),
     "RenewalFails": Code("caserver has failed to renew a certificate or token.", READ_MANUAL),
     "HolderFails": Code(
         "A workload agent reports a failure, such as a reload command that fails.",
@@ -451,6 +466,12 @@ def finding(
     row = CODES.get(code, _UNKNOWN)
     is_warning = row.severity is Severity.WARNING
     return Check(name, text, remedy or row.remedy, fails_at, is_warning, code, max(0.0, lasted) < row.grace, subject)
+
+
+def most_exact(checks: Sequence[Check]) -> list[Check]:
+    """Return the checks without the findings that another finding replaces."""
+    replaced = {CODES.get(check.code, _UNKNOWN).replaces for check in checks} - {""}
+    return [check for check in checks if check.code not in replaced]
 
 
 def has_grace(code: str) -> bool:

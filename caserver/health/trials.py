@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problems
-from caserver.health.codes import READY_CODES, finding, has_grace
+from caserver.health.codes import READY_CODES, finding, has_grace, most_exact
 from caserver.health.facts import NOT_TRIED, Condition, Facts
 from caserver.health.holders import revocation_remedy
 from caserver.pki.checks import Check
@@ -27,7 +27,7 @@ def check_reported(facts: Facts) -> list[Check]:
     if facts.revocation.get("Finishes"):  # its remedy then depends on what blocks it
         remedy = revocation_remedy(facts.revocation)
         checks = [check._replace(remedy=remedy) if check.code == REVOKING else check for check in checks]
-    return checks
+    return most_exact(checks)
 
 
 def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tuple[list[Any], list[Any]]:

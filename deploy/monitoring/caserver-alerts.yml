@@ -1,5 +1,8 @@
 # Alerts for one cluster, its workload agents and its signers; see `caserver help metrics`.
 # Each runbook_url is a path in the repository. Put the address of your copy in front of it.
+#
+# Each finding of the servers raises the alert that it names. Further metrics add the name of a server, holder or certificate,
+# and stand in for the findings of release 0.4.0 and older.
 groups:
   - name: caserver
     interval: 15s
@@ -49,18 +52,19 @@ groups:
           runbook_url: caserver/docs/runbooks/server-down.md
 
       - alert: CaserverRootDistrusted
-        expr: max(caserver_degraded{job="caserver", code="RootDistrusted"}) == 1
+        expr: max(caserver:findings{alert="RootDistrusted"} or caserver_degraded{job="caserver", code="RootDistrusted"}) == 1
         labels: {severity: critical}
         annotations:
           summary: Services still accept a compromised root. Withdraw it.
           runbook_url: caserver/docs/runbooks/stolen-root.md
 
       # SigningFails gives way to a code that names the cause, unless that code has not fired within three minutes.
-      # KeyUnreachable counts only on the leader. The other lists are frozen: they serve release 0.4.0 and older.
+      # KeyUnreachable does not count on a follower. The other lists are frozen: they serve release 0.4.0 and older.
       - alert: CaserverSigningAtRisk
         expr: >-
           max by (code) (
-            caserver:findings{alert="SigningAtRisk", code!="KeyUnreachable"}
+            caserver:findings{alert="SigningAtRisk"}
+            unless on (code) caserver_degraded{job="caserver", code="KeyUnreachable"}
             unless (caserver:findings{code="SigningFails"} and on () (
               ALERTS{alertname="CaserverSigningAtRisk", code!="SigningFails", alertstate="firing"}
               or ALERTS{alertname="CaserverSigningAtRisk", code!="SigningFails"} unless on () caserver:findings{code="SigningFails"} offset 3m
@@ -79,11 +83,11 @@ groups:
           runbook_url: caserver/docs/reference/health.md#codes
 
       - alert: CaserverBackupOverdue
-        expr: caserver_degraded{job="caserver", code="BackupOverdue"} == 1
+        expr: caserver_degraded{job="caserver", code="BackupOverdue"} == 1 or on () group by (code) (caserver:findings{alert="BackupOverdue"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has not written its backup."
+          summary: '{{ or $labels.instance "A server" }} has not written its backup.'
           runbook_url: caserver/docs/reference/snapshots.md#automatic-backups
 
       # The list is frozen: it serves release 0.4.0 and older.
@@ -138,6 +142,8 @@ groups:
         expr: >-
           group by (code) (
             caserver:findings{alert="CheckWarns"}
+            unless (caserver:findings{code="VaultRotationUnfinished"}
+              and on () ALERTS{alertname="CaserverDegraded", code="VaultRootChanged", alertstate="firing"})
             unless (caserver:findings{code=~"NotChecked|SigningNotChecked"}
               and on () ALERTS{alertname=~"Caserver(NoLeader|ServerDown|ServerBehind)", alertstate="firing"})
             unless (caserver:findings{code="RevocationBlocked"}
@@ -152,44 +158,60 @@ groups:
           runbook_url: caserver/docs/reference/health.md#codes
 
       - alert: CaserverReplaceSoon
-        expr: min by (subject) (caserver_expiring_seconds{job="caserver"}) >= 86400 < 30 * 86400
+        expr: >-
+          min by (subject) (caserver_expiring_seconds{job="caserver"}) >= 86400 < 30 * 86400
+          or on () group(caserver:findings{alert="ReplaceSoon"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Replace within 30 days: {{ $labels.subject }}."
+          summary: 'Replace within 30 days: {{ or $labels.subject "see `caserver forecast`" }}.'
           runbook_url: caserver/docs/reference/roots.md#what-expires
 
+      # This alert has no wait, so the finding waits for its subject: another server may be scraped earlier or later.
       - alert: CaserverReplaceNow
-        expr: min by (subject) (caserver_expiring_seconds{job="caserver"}) < 86400
+        expr: >-
+          min by (subject) (caserver_expiring_seconds{job="caserver"}) < 86400
+          or group(caserver:findings{alert="ReplaceNow"} and caserver:findings offset 2m)
+            unless on () min_over_time(caserver_expiring_seconds{job="caserver"}[3m]) < 86400
         labels: {severity: critical}
         annotations:
-          summary: "Replace today: {{ $labels.subject }}."
+          summary: 'Replace today: {{ or $labels.subject "see `caserver forecast`" }}.'
           runbook_url: caserver/docs/reference/roots.md#what-expires
 
       # The servers share the reports of the holders, so these three need no scrape of the hosts.
       # Each server names 20 holders at most; caserver_holders_failing and caserver_holders_at_risk count all.
       - alert: CaserverHolderFails
-        expr: max by (service, holder, reason) (caserver_holder_fails{job="caserver"}) == 1
+        expr: >-
+          max by (service, holder, reason) (caserver_holder_fails{job="caserver"}) == 1
+          or on () group(caserver:findings{alert="HolderFails"})
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service }} on {{ $labels.holder }} reports {{ $labels.reason }}."
+          summary: '{{ or $labels.service "A service" }} on {{ or $labels.holder "a host" }} reports {{ or $labels.reason "a failure" }}.'
           runbook_url: caserver/docs/runbooks/host-problem.md
 
       - alert: CaserverHolderAtRisk
-        expr: min by (service, holder) (caserver_holder_breaks_in_seconds{job="caserver"}) >= 86400
+        expr: >-
+          min by (service, holder) (caserver_holder_breaks_in_seconds{job="caserver"}) >= 86400
+          or on () group(caserver:findings{alert="HolderAtRisk"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service }} on {{ $labels.holder }} lacks the present roots, and breaks in {{ $value | humanizeDuration }}."
+          summary: >-
+            {{ or $labels.service "A service" }} on {{ or $labels.holder "a host" }} lacks the present roots, and breaks
+            {{ if $labels.holder }}in {{ $value | humanizeDuration }}{{ else }}later{{ end }}.
           runbook_url: caserver/docs/runbooks/host-problem.md
 
       - alert: CaserverHolderBreaks
-        expr: min by (service, holder) (caserver_holder_breaks_in_seconds{job="caserver"}) < 86400
+        expr: >-
+          min by (service, holder) (caserver_holder_breaks_in_seconds{job="caserver"}) < 86400
+          or on () group(caserver:findings{alert="HolderBreaks"})
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.service }} on {{ $labels.holder }} lacks the present roots. It breaks within a day, or is broken."
+          summary: >-
+            {{ or $labels.service "A service" }} on {{ or $labels.holder "a host" }} lacks the present roots. It breaks within a
+            day, or is broken.
           runbook_url: caserver/docs/runbooks/host-problem.md
 
   - name: caserver-workload

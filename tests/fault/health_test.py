@@ -9,6 +9,7 @@ import pytest
 
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.processes.cluster import wait_for
 from tests.testkit.programs.browser import CHROMIUM
 from tests.testkit.programs.vault_cluster import needs_haproxy
 from tests.testkit.trials.health_site import POLICY, health_site
@@ -111,6 +112,25 @@ def test_a_backup_directory_that_cannot_be_written(site):
 
     directory.unlink()
     shutil.move(moved, directory)
+
+
+def test_a_rotation_within_vault_shows_only_a_warning(site):
+    vault = site.vault.active()
+    unfinished = "VaultRotationUnfinished", "warning"
+    with site.watched() as seen:
+        root = {"common_name": "next", "key_type": "ec", "ttl": "87000h"}
+        issuer = vault.ask("POST", "root/root/generate/internal", root)["issuer_id"]
+        vault.ask("POST", "root/config/issuers", {"default": issuer})
+        wait_for("the page to warn", lambda: unfinished in site.of_page() or None)
+        site.require_failures()
+        assert "VaultRootChanged" in site.servers.leader().get("/v1/status/ready").text
+
+        (printed,) = (check["Result"] for check in site.doctor() if check["Code"] == unfinished[0])
+        site.type(re.search(r"`(caserver .+?)`", printed)[1])
+
+        assert unfinished[0] not in str(site.doctor())
+
+    assert {code for code, severity in seen if severity == "failure" or code == "VaultRootChanged"} == set()
 
 
 def test_routine_work_shows_no_failure(site):

@@ -9,7 +9,9 @@ import pytest
 import yaml
 
 from caserver.common.telemetry.metrics import METRICS
+from caserver.health.cluster import EXPIRY_CODES
 from caserver.health.codes import CODES, READY_CODES, alert_of, has_grace
+from caserver.health.holders import URGENT
 from tests.testkit.manual import section
 from tests.testkit.programs.prometheus import ALERT_RULES, ALERTS, MONITORING, PANELS, RULES
 
@@ -82,7 +84,7 @@ SITUATIONS = {
     "partner down": ({code("PartnerBundleStale"): 1}, "PartnerOutOfStep"),
     "partner behind": ({code("PartnerBehind"): 1}, "PartnerOutOfStep"),
     "unknown code": ({code("SomethingNew"): 1}, "Degraded"),
-    "two months left": ({EXPIRING: 60 * DAY}, ""),
+    "too early for a finding": ({EXPIRING: max(EXPIRY_CODES) * DAY + 1}, ""),
     "a week left": ({EXPIRING: 7 * DAY}, "ReplaceSoon"),
     "too late": ({EXPIRING: -60}, "ReplaceNow"),
     "a holder fails": ({FAILS: 1, FAILS_TOO: 1}, "HolderFails"),
@@ -132,6 +134,10 @@ FINDINGS = {
         {code("KeyUnreachable", 2): 1, **findings("KeyUnreachable")},
         "Degraded:KeyUnreachable",
     ),
+    "a new default in Vault": (
+        {code("VaultRootChanged"): 1, **findings("VaultRotationUnfinished")},
+        "Degraded:VaultRootChanged",
+    ),
     "no renewal": (findings("IntermediateExpiring", "RenewalFails"), "Degraded:IntermediateExpiring"),
     "one gone": ({UP3: 0, AUTOPILOT: 0, **findings("ServerUnreachable", "NotChecked")}, "ServerDown"),
     "all cut off": (LEADERLESS | findings("NoLeader", "NotChecked", "ServerUnreachable"), "NoLeader"),
@@ -149,16 +155,16 @@ FINDINGS = {
         "",
     ),
 }
-# These alerts name a server, holder or certificate, or must end at once. So they read the metric that comes with the finding.
-DETAILS = {
-    "RootDistrusted": {code("RootDistrusted"): 1},
-    "BackupOverdue": {code("BackupOverdue"): 1},
-    "KeyUnreachable": {code("KeyUnreachable"): 1},
-    "ExpiresSoon": {EXPIRING: 6 * DAY},
-    "HolderFails": {FAILS: 1},
-    "HolderBreaks": {BREAKS: 0},
-    "HolderAtRisk": {BREAKS: 6 * DAY},
-}
+# The metric that comes with a finding, and names its server, holder or certificate. Older servers have only this metric.
+URGENT_SECONDS = int(URGENT.total_seconds())
+DETAILS = [
+    *((name, {code(name): 1}) for name in READY_CODES),
+    *((name, {EXPIRING: days * DAY - 1}) for days, name in EXPIRY_CODES.items()),
+    ("ExpiresSoon", {EXPIRING: min(EXPIRY_CODES) * DAY + 1}),
+    ("HolderFails", {FAILS: 1}),
+    ("HolderBreaks", {BREAKS: URGENT_SECONDS - 1}),
+    ("HolderAtRisk", {BREAKS: URGENT_SECONDS}),
+]
 FIRING = 'count_over_time(ALERTS{alertstate="firing"}[1h])'
 FIRED = f"group by (alertname) ({FIRING})"
 
@@ -204,11 +210,6 @@ def test_each_situation_raises_its_alerts_and_no_other(tmp_path):
     assert raised | {f"Caserver{alert_of(name)}" for name in CODES} == {rule["alert"] for rule in ALERT_RULES}
 
 
-@needs_promtool
-def test_every_code_of_ready_raises_exactly_one_alert_on_servers_without_findings(tmp_path):
-    run_cases(tmp_path, [case(name, {code(name): 1}, f"count({FIRED})", ["{}"]) for name in READY_CODES])
-
-
 def raises_its_alert_once(name, changes, minutes):
     return case(
         name, changes, f"count by (alertname) ({FIRING})", [f'{{alertname="Caserver{alert_of(name)}"}}'], minutes
@@ -217,11 +218,21 @@ def raises_its_alert_once(name, changes, minutes):
 
 @needs_promtool
 def test_every_code_raises_the_alert_that_the_table_names(tmp_path):
-    alone = [raises_its_alert_once(name, findings(name) | DETAILS.get(name, {}), 16) for name in CODES]
-    samples = {alert_of(name): name for name in READY_CODES}
-    also_in_ready = [raises_its_alert_once(name, findings(name) | {code(name): 1}, 6) for name in samples.values()]
+    run_cases(tmp_path, [raises_its_alert_once(name, findings(name), 16) for name in CODES])
 
-    run_cases(tmp_path, alone + also_in_ready)
+
+@needs_promtool
+def test_servers_without_findings_raise_the_same_alerts(tmp_path):
+    run_cases(tmp_path, [raises_its_alert_once(name, detail, 6) for name, detail in DETAILS])
+
+
+@needs_promtool
+def test_a_finding_raises_no_second_alert_if_it_is_scraped_before_and_after_its_details(tmp_path):
+    def with_finding(name, detail):
+        return {finding(name): "1x8 stale"} | {series: f"_ {value}x6 stale" for series, value in detail.items()}
+
+    samples = {alert_of(name): (name, detail) for name, detail in DETAILS}.values()
+    run_cases(tmp_path, [raises_its_alert_once(name, with_finding(name, detail), 12) for name, detail in samples])
 
 
 @needs_promtool

@@ -1,4 +1,4 @@
-"""Health of the Vault provider in use: renews the token, and reports changed engines, issuers and files.
+"""Health of the Vault provider in use: renews the token, and finds the faults that a trial signature cannot show.
 
 If changed TLS files are not usable, the former ones stay in use, and the server reports ``VaultFilesRejected``.
 """
@@ -14,11 +14,12 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.pki.certificates import describe
 from caserver.pki.given_chain import GivenChain
 from caserver.server.providers.ports import Health, Problem
-from caserver.server.providers.vault.pki_engine import PKIEngine, Presence
+from caserver.server.providers.vault.diagnosis import diagnose
+from caserver.server.providers.vault.pki_engine import PKIEngine
 from caserver.server.providers.vault.session import VaultSession
 from caserver.server.providers.vault.tokens import TokenKeeper
 
-HEALTHY_INTERVAL = 5.0  # seconds; a check sends three small requests
+HEALTHY_INTERVAL = 5.0  # seconds; a check sends two small requests
 PROBLEM_INTERVAL = 2.0  # seconds
 
 
@@ -38,6 +39,7 @@ class HealthCheck:
     session: VaultSession
     clock: Clock
     root: PKIEngine
+    root_issuer_id: str
     chain: GivenChain
     intermediate: PKIEngine
     issuer_id: str
@@ -48,13 +50,17 @@ class HealthCheck:
     def __post_init__(self) -> None:
         self._token = TokenKeeper(self.session, self.clock)
 
-    async def check(self, now: datetime) -> Health:
-        """Run one check."""
+    async def check(self, now: datetime, *, was_signed: bool) -> Health:
+        """Run one check. If the latest leaf ``was_signed``, the intermediate needs no diagnosis."""
+        warnings: list[Problem] = []
         file_problems = await reload_certificates(self.session)
         try:
             problems = await self._check_token(now)
             if not any(code == "VaultTokenRejected" for code, _ in problems):
-                problems += [*await self._check_root(), *await self._check_intermediate(now)]
+                of_root, warnings = await self._check_root()
+                is_proven = was_signed and not self.session.has_use_limit  # such a token makes no trials
+                of_issuer = [] if is_proven else await diagnose(self.intermediate, self.issuer_id)
+                problems += [*of_root, *(of_issuer or self._check_expiry(now))]
         except ProviderUnavailable as exc:
             problems = [("VaultUnavailable", exc.detail)]
         except InvalidConfig as exc:
@@ -72,7 +78,7 @@ class HealthCheck:
             issuer_missing=any(code == "VaultIssuerMissing" for code, _ in problems),
             token_file=str(self.session.endpoint.token_file or ""),
             token_renews_at=None if expires is None or needs_person else now.timestamp() + renews_in,
-            warnings=self._token.warnings,
+            warnings=(*self._token.warnings, *warnings),
         )
 
     async def _check_token(self, now: datetime) -> list[Problem]:
@@ -81,60 +87,53 @@ class HealthCheck:
         except ProviderRefused as exc:
             return [("VaultTokenRejected", exc.detail)]
 
-    async def _check_root(self) -> list[Problem]:
-        path, refused = self.root.path, None
+    async def _check_root(self) -> tuple[list[Problem], list[Problem]]:
+        """Return the problems of the root, and the warning that takes their place in the verdict."""
         try:
             pem = await self.root.default_pem()
         except ProviderRefused as exc:
-            pem, refused = None, exc
-        if pem is not None and pem.split() == self.chain.signer.split():
-            return []
-        active = describe(self.chain.root).id
-        if pem is not None and self.chain.intermediates:
-            reason = (
-                f"the default issuer of {path} is not the one in use: run `caserver connect ca renew-intermediate` if it is "
-                f"below the active root {active}, otherwise `caserver connect ca rotate`"
-            )
-            return [("VaultRootChanged", reason)]
-        if pem is not None:
-            reason = (
-                f"the default issuer of {path} is not the active root {active}: run `caserver connect ca rotate` to use the "
-                "new default, or make the active root the default"
-            )
-            return [("VaultRootChanged", reason)]
-        problem = (await self.root.mount()).problem
-        if not problem and refused is not None:
-            return [("VaultRefused", refused.detail)]
-        reason = (
-            f"{problem or f'{path} has no default issuer'}, so the active root {active} can sign neither intermediates nor "
-            "other roots: restore the engine, or rotate to another RootPKIPath with ForceWithoutCrossSigning = true before "
-            "the intermediate expires"
-        )
-        return [("VaultRootChanged", reason)]
-
-    async def _check_intermediate(self, now: datetime) -> list[Problem]:
-        path, refused = self.intermediate.path, None
-        try:
-            pem = await self.intermediate.issuer_pem(self.issuer_id)
-        except ProviderRefused as exc:
-            pem, refused = None, exc
+            return [await self._without_default(exc.detail)], []
         if pem is None:
-            return [await self._missing_issuer(refused)]
+            return [await self._without_default()], []
+        if pem.split() == self.chain.signer.split():
+            return [], []
+        is_kept = any(issuer.id == self.root_issuer_id and issuer.key_id for issuer in await self.root.issuers())
+        reason = self._other_default(is_kept=is_kept)
+        return [("VaultRootChanged", reason)], [("VaultRotationUnfinished", reason)] if is_kept else []
+
+    def _other_default(self, *, is_kept: bool) -> str:
+        """``is_kept``: the issuer in use can still sign intermediates, and cross-sign its successor."""
+        default = f"the default issuer of {self.root.path}"
+        active = f"the active root {describe(self.chain.root).id}"
+        rotate = f"`caserver connect ca rotate{'' if is_kept else ' -force-without-cross-signing'}`"
+        if self.chain.intermediates:
+            return (
+                f"{default} is not the one in use{'' if is_kept else ', which is gone'}: "
+                f"run `caserver connect ca renew-intermediate` if it is below {active}, otherwise {rotate}"
+            )
+        if is_kept:
+            return (
+                f"{default} is not {active}: run {rotate} to use the new default, or make the active root the default"
+            )
+        return (
+            f"{default} is not {active}, which is gone: restore the engine, or run {rotate}, after which services reject "
+            "new leaves until they have the new root"
+        )
+
+    async def _without_default(self, refusal: str = "") -> Problem:
+        problem = (await self.root.mount()).problem
+        if refusal and not problem:
+            return "VaultRefused", refusal
+        active = describe(self.chain.root).id
+        return "VaultRootChanged", (
+            f"{problem or f'{self.root.path} has no default issuer'}, so the active root {active} can sign neither "
+            "intermediates nor other roots: restore the engine, or rotate to another RootPKIPath with "
+            "ForceWithoutCrossSigning = true before the intermediate expires"
+        )
+
+    def _check_expiry(self, now: datetime) -> list[Problem]:
         expires = describe(self.intermediate_pem).not_after
         if expires - now.timestamp() > self.leaf_ttl:
             return []
-        return [("VaultIntermediateExpiring", f"the intermediate at {path} expires at {format_time(expires)}")]
-
-    async def _missing_issuer(self, refused: ProviderRefused | None) -> Problem:
-        """Report the missing issuer; the authority creates a new intermediate for ``VaultIssuerMissing``."""
-        mount = await self.intermediate.mount()
-        if mount.problem and mount.presence is not Presence.FREE:
-            remedy = "free the path, and a new intermediate is created; or set another IntermediatePKIPath"
-            return "VaultMountChanged", f"{mount.problem}, so no leaf can be signed: {remedy}"
-        if not mount.problem and refused is not None:
-            return "VaultRefused", refused.detail
-        problem = mount.problem or f"{mount.path} has no issuer {self.issuer_id}"
-        return (
-            "VaultIssuerMissing",
-            f"{problem}; no leaf can be signed until a new intermediate is created, which is in progress",
-        )
+        reason = f"the intermediate at {self.intermediate.path} expires at {format_time(expires)}"
+        return [("VaultIntermediateExpiring", reason)]

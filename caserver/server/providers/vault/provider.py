@@ -191,7 +191,7 @@ class VaultProvider:
         return await cross_sign(self._root_engine, issuers.root_issuer, issuers.chain.signer, template, csr_pem=csr_pem)
 
     async def check_health(self, now: datetime) -> Health:
-        """Renew the token if necessary, and check that root and intermediate still exist."""
+        """Renew the token if necessary, check the root, and look for the cause of a failed signature."""
         issuers = self._require_issuers()
         if self._health is None:
             try:
@@ -202,13 +202,14 @@ class VaultProvider:
                 session,
                 clock=self._clock,
                 root=self._root_engine,
+                root_issuer_id=issuers.root_issuer,
                 chain=issuers.chain,
                 intermediate=self._intermediate_engine,
                 issuer_id=issuers.issuer,
                 intermediate_pem=issuers.intermediate_pem,
                 leaf_ttl=self._configuration.effective.leaf_ttl,
             )
-        return await self._health.check(now)
+        return await self._health.check(now, was_signed=self._trials.was_signed)
 
     async def run_trial(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
         """Call ``sign``, unless the token has a limited number of uses."""
@@ -256,12 +257,12 @@ class VaultProvider:
         except InvalidConfig as exc:  # a file or variable of this server, so not the fault of the caller
             return ProviderUnavailable(f"this server cannot use Vault: {exc.detail}")
         except CaserverError as exc:
-            if isinstance(exc, ProviderRefused):
-                self._trials.note_leaf(is_signed=False)
+            if self._issuers is not None:
+                self._trials.note_leaf(exc)
             return exc
         except ValueError:
             return ProviderUnavailable("Vault returned no readable certificate")
-        self._trials.note_leaf(is_signed=True)
+        self._trials.note_leaf(None)
         return SignedLeaf(pem, serial)
 
     async def _survey(self) -> _Survey:

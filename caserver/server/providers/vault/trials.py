@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import datetime
 
 from caserver.common.environment import Clock
-from caserver.errors import ProviderRefused
+from caserver.errors import CaserverError, ProviderRefused
 from caserver.server.providers.ports import TRIAL_INTERVAL, TrialResult
 from caserver.server.providers.vault import permissions
 from caserver.server.providers.vault.health import reload_certificates
@@ -28,14 +28,18 @@ class VaultTrials:
         self._role_path = f"{engine.full_path}/roles/{role}"
         self._needed = permissions.for_leaves(engine.namespace, engine.path, issuer_id, role)
         self._token = TokenKeeper(engine.session, clock)
+        self.was_signed = False  # the latest leaf, real or on trial
         self._was_refused = False  # a leaf, since the last signature
         self._failure = ""  # of a trial with a limited token, which is not repeated
 
-    def note_leaf(self, *, is_signed: bool) -> None:
-        """Note that Vault has signed or refused a leaf. With a limited token, only a refusal justifies one trial."""
-        self._was_refused = not is_signed
-        if is_signed:
+    def note_leaf(self, error: CaserverError | None) -> None:
+        """Note the result of a request for a leaf. With a limited token, only a refusal justifies one trial."""
+        self.was_signed = error is None
+        if error is None:
+            self._was_refused = False
             self._failure = ""
+        elif isinstance(error, ProviderRefused):
+            self._was_refused = True
 
     async def sign(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
         """Call ``sign``, and add the remedy to a refusal."""

@@ -161,10 +161,37 @@ async def test_another_default_root_is_reported_and_signing_continues(vault: Vau
     vault.server.ask("POST", f"{root}/config/issuers", {"default": made["issuer_id"]})
     health = await provider.check_health(now())
     assert codes(health) == ["VaultRootChanged"]
+    assert health.warnings == (("VaultRotationUnfinished", health.problems[0][1]),)
     assert await signs(provider)
     found = await vault.provider(configuration).inspect()
     assert found.root_pem is not None
     assert describe(found.root_pem).subject == "CN=another"
+
+
+async def test_another_default_root_is_no_mere_warning_if_the_active_root_is_gone(vault: VaultLab) -> None:
+    configuration = vault.configuration()
+    provider = await bound(vault, configuration)
+    root, _ = path_of(configuration)
+    vault.server.ask("DELETE", f"{root}/root")
+    vault.server.ask("POST", f"{root}/root/generate/internal", {"common_name": "another", "key_type": "ec"})
+
+    health = await provider.check_health(now())
+
+    assert (codes(health), health.warnings) == (["VaultRootChanged"], ())
+    assert "-without-cross-signing" in health.problems[0][1]
+
+
+@pytest.mark.parametrize(("uses", "before_refusal"), [(0, []), (100, ["VaultIssuerMissing"])])
+async def test_the_issuer_is_examined_only_if_no_trial_vouches_for_it(vault: VaultLab, uses, before_refusal) -> None:
+    configuration = vault.configuration()
+    token = vault.server.restricted_token(EVERYTHING, num_uses=uses)
+    provider = await bound(vault, configuration, token=Secret(token))
+    assert await signs(provider)
+    vault.server.ask("DELETE", f"{path_of(configuration)[1]}/root")
+
+    assert codes(await provider.check_health(now())) == before_refusal
+    assert not await signs(provider)
+    assert codes(await provider.check_health(now())) == ["VaultIssuerMissing"]
 
 
 async def test_a_deleted_root_is_reported(vault: VaultLab) -> None:
