@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
@@ -74,17 +75,25 @@ class Checkup:
         return has_mldsa_root(self.facts.bundle["Roots"])
 
     def judge(self, *, tries: bool = False) -> Judgement:
-        """Return the checks of the whole CA. With ``tries``, the servers first make their trials."""
+        """Return the checks of the whole CA. With ``tries``, the servers first count the holders and make their trials."""
         found = self._of_server(tries=tries) or self._of_older_server(with_key_exchange=tries and not is_released())
         checks = map(in_released_words, found.checks) if is_released() else found.checks
         return found._replace(checks=[self.clock, *checks])
+
+    def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
+        """Return only the checks of ``judge``, for programs written against release 0.4.0."""
+        return list(self.judge(tries=with_key_exchange).checks)
 
     def _of_server(self, *, tries: bool) -> Judgement | None:
         """Return the judgement of the server; None if it is too old to have one."""
         facts = self.facts
         if not facts.level:
             return None
-        query = {"details": "", "try": ""} if tries else {"details": ""}
+        query = {"details": ""}
+        if tries:
+            query["try"] = ""
+            with suppress(CommandFailed):  # the next request shows the cause
+                self._api.call("", "GET", "/v1/connect/ca/holders", query={"stale": ""})
         try:
             reply = self._api.call(f"Error reading {_CHECKS}", "GET", _CHECKS, query=query)
         except CommandFailed as exc:

@@ -47,11 +47,13 @@ class Verdict:
     def __init__(self, api: API, status: Any = None) -> None:
         """Ask the servers; CommandFailed if none answers. ``status`` is the answer of ``/v1/connect/ca/status``, if known."""
         checkup = Checkup(api)
+        self._unread: dict[str, str] = {}
+        # Before the verdict, because this request renews an outdated count of the holders.
+        self._status = status or self._read(api, "the roots and services", "/v1/connect/ca/status")
         judgement = checkup.judge()
         self._seen = checkup.facts
         self._refusal = checkup.refusal
-        self._unread = dict(judgement.unread)
-        self._status = status or self._read(api, "the roots and services", "/v1/connect/ca/status")
+        self._unread = {**judgement.unread, **self._unread}
         self._partners = self._read_partners(api) if checkup.partners is None else checkup.partners
         if self._refusal:
             self._unread = {"the CA": self._refusal.result}

@@ -132,7 +132,7 @@ HOLDER_BREAKS = _gauge(
 )
 SURVEYS = _counter(
     "caserver.holders.surveys",
-    "How often this server has evaluated the reports of all holders, for commands, metrics or the web page.",
+    "How often this server has evaluated the reports of all holders.",
 )
 
 HTTP_REQUESTS = _counter(

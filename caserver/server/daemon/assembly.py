@@ -388,6 +388,7 @@ def assemble(
         "ACL upkeep": upkeep.run,
         "leaf cache": leaf_cache.run,
         "receipts": receipts.run,
+        "survey": surveyor.run,
         "backups": schedule.run,
         "keys of auth methods": key_sets.run,
         "count of refusals": refusals.run,

@@ -1,7 +1,7 @@
 """The holders as every signal shows them: commands, metrics and the page.
 
 A census walks all holders, and signals ask every few seconds. So a survey is kept until something arrives that can change its
-findings. Renewals and logins of healthy holders cannot.
+findings. Renewals and logins of healthy holders cannot. The verdict reads only the kept survey, which ``Surveyor.run`` renews.
 """
 
 from __future__ import annotations
@@ -11,12 +11,14 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 
+import structlog
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.awaiting import shielded, within
+from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
+from caserver.errors import Unavailable
 from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.census import Census, pause_after
 from caserver.server.holders.deleted import lacks_service
@@ -32,6 +34,7 @@ from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of, takes_reports
 from caserver.server.holders.risks import Risk, risks
 from caserver.server.node.receipts import Receipts
+from caserver.server.raft.ports import Leadership
 from caserver.server.state.log import Log
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
@@ -41,6 +44,10 @@ from caserver.server.state.views.lifecycle import links
 LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
 _LOOK_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
+REFRESH = 2.0  # seconds between two looks in the background
+_RESTS = 6  # times ``pause_after`` before the next of these looks, so a minute at most
+
+_log = structlog.get_logger("caserver.node.survey")
 
 _Reports = dict[tuple[str, str], Reported]  # by service and reporter
 
@@ -124,6 +131,8 @@ class _Kept(Struct):
     until: float
     edits: object
     others: set[Holder]  # all holders that are no hosts
+    roots: object  # with which it has compared the holders
+    pause: float  # least seconds between two censuses of this size
 
 
 class Surveyor:
@@ -149,6 +158,26 @@ class Surveyor:
             if kept is None or not (is_shared or (not exact and self._holds(kept))):
                 kept = await self._take()
             return kept.survey
+
+    async def latest(self) -> Survey:
+        """Return the kept survey, and start no census. Unavailable if it has compared the holders with other roots."""
+        async with self._turn:
+            if self._kept is None or self._kept.roots != _roots(self._log.state, self._log.leadership):
+                raise Unavailable("this server has not compared them with the present roots yet")
+            return self._kept.survey
+
+    async def run(self) -> None:
+        """Renew the kept survey when it is outdated, until cancelled."""
+        while True:
+            roots = _roots(self._log.state, self._log.leadership)
+            try:
+                await self.current()
+            except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
+                _log.exception("cannot count the holders")
+                self._kept = None
+            if rest := int(_RESTS * self._kept.pause if self._kept else LASTS_WITH_FINDINGS):
+                await self._clock.sleep(rest)
+            await wait_at_most(self._clock, REFRESH, self._log.changed(_roots, roots))
 
     async def promptly(self) -> Survey | None:
         """As ``current``, but return the former survey rather than wait for a server that hangs."""
@@ -262,14 +291,31 @@ class Surveyor:
                 self._note_report(holding.host_id, report)
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
         now, lasts = self._clock.monotonic(), min(_lasts(survey), census.presence_lasts)
-        earliest = now + int(pause_after(len(holdings)))
+        pause = pause_after(len(holdings))
+        earliest = now + int(pause)
         accounts = {each: _standing(state, each) for each in _accounts(survey, holdings)} if lasts else {}
         others = {holding.holder for holding in holdings if not holding.host_id}
         until = max(earliest, now + lasts)
         self._kept = _Kept(
-            survey, self.taken, occasion, goal, number, state.acl.index, accounts, earliest, until, state.edits, others
+            survey,
+            self.taken,
+            occasion,
+            goal,
+            number,
+            state.acl.index,
+            accounts,
+            earliest,
+            until,
+            state.edits,
+            others,
+            _roots(state, self._log.leadership),
+            pause,
         )
         return self._kept
+
+
+def _roots(state: CAState, _leadership: Leadership) -> object:
+    return state.roots_index, state.restored_index
 
 
 def _has_goal(running: list[Reported], goal: Goal, now: int) -> bool:

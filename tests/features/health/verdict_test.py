@@ -4,7 +4,7 @@ import asyncio
 import io
 import json
 import re
-from contextlib import asynccontextmanager, redirect_stdout
+from contextlib import asynccontextmanager, nullcontext, redirect_stdout
 from datetime import timedelta
 
 import pytest
@@ -20,8 +20,10 @@ from caserver.cli.waiting import local_time
 from caserver.common.environment import InlineWorkers, release
 from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
+from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.releases import Release
 from caserver.server.node.frames import encode_answer
+from caserver.server.node.survey import REFRESH
 from caserver.server.operations.cluster import ReadAt
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.status import PeerStatus
@@ -90,7 +92,7 @@ def severities(checks):
 
 
 @asynccontextmanager
-async def site_of(node="n1", *, age=0, **options):
+async def site_of(node="n1", *, age=0, surveys=True, **options):
     clock = ManualClock(
         local_time().replace(microsecond=0) - timedelta(seconds=age)
     )  # commands compare it with their own
@@ -98,9 +100,10 @@ async def site_of(node="n1", *, age=0, **options):
     providers = {"consul": controlled(BuiltinFactory(clock, SeededEntropy(), InlineWorkers()), provider)}
     validity = clock.now() - timedelta(days=1), clock.now() + timedelta(days=900)
     parts = {"clock": clock, "certificate": validity, "providers": providers}
-    async with fleet_of(dev=False, node=node, **parts, **options) as fleet:
+    async with fleet_of(dev=False, node=node, **parts | options) as fleet:
         await clock.advance(age)
-        yield Site(fleet, provider)
+        async with Supervisor().running("survey", fleet.world.node.surveyor.run) if surveys else nullcontext():
+            yield Site(fleet, provider)
 
 
 @pytest_asyncio.fixture(params=["n1", "n2"])
@@ -166,7 +169,7 @@ async def test_a_server_fails_only_if_its_fault_outlasts_a_restart(site, changes
     ("outcome", "severity", "pauses"), [(None, None, 1), (GRACE, "failure", 1), (1.0, "pending", 3)]
 )
 async def test_doctor_waits_for_the_outcome_of_a_pending_fault(outcome, severity, pauses):
-    async with site_of(age=100) as site:
+    async with site_of(age=100, surveys=False) as site:
         raft = site.world.rafts["n1"]
         raft.unhealthy["n3"] = DOWN
         paused = []
@@ -210,6 +213,7 @@ async def test_a_rotation_without_cross_signing_has_one_verdict(site):
     assert (await site.agreed())["FormerRootsUnreached"] == "failure"
 
     await agent.follow()
+    await site.world.clock.advance(REFRESH)
 
     assert await site.agreed() == {"ChainsDoubtful": "warning"}
 
@@ -220,9 +224,11 @@ async def test_a_failing_reload_is_a_failure_until_its_repair(site):
     assert await site.agreed() == {}
 
     await agent.report(Obstacle="CommandFailed")
+    await site.world.clock.advance(REFRESH)
     assert (await site.agreed())["HolderFails"] == "failure"
 
     await agent.report()
+    await site.world.clock.advance(REFRESH)
     assert await site.agreed() == {}
 
 
@@ -308,14 +314,62 @@ async def test_a_leader_with_a_hanging_disk_does_not_blame_the_network():
         assert await site.agreed() == {"LogStalled": "failure"}
 
 
-async def test_one_look_during_a_rotation_needs_one_survey(site):
+@pytest.mark.parametrize("query", ["", "?try&details"])
+async def test_the_route_starts_no_census_during_a_rotation(site, query):
     await site.fleet.agent("web-1")
     await put(site.world, "/v1/connect/ca/rotate")
+    await settle()
     before = site.world.node.surveyor.taken
 
-    await site.checks()
+    assert (await site.checks(query))["NotChecked"] == []
+    assert site.world.node.surveyor.taken == before
 
-    assert site.world.node.surveyor.taken == before + 1
+
+async def test_a_count_for_former_roots_is_no_evidence():
+    async with site_of(age=100, surveys=False) as site:
+        assert (await site.checks())["Verdict"] == "unknown"
+        await site.run("status")
+        assert (await site.checks())["NotChecked"] == []
+
+        await put(site.world, "/v1/connect/ca/rotate")
+
+        assert "with the present roots yet" in (await site.checks())["NotChecked"][0]["Reason"]
+
+
+@pytest.mark.parametrize("words", ["status", "doctor", "connect ca doctor"])
+async def test_a_command_does_not_wait_for_the_count_in_the_background(site, words):
+    await site.world.clock.advance(100)
+    agent = await site.fleet.agent("web-1")
+
+    await agent.report(Obstacle="CommandFailed")
+
+    assert (await site.of_command(words))["HolderFails"] == "failure"
+
+
+async def test_a_program_of_the_former_release_gets_the_checks(site):
+    site.world.rafts["n1"].unhealthy["n3"] = DOWN
+    api = API(Parsed({}, ()), site.environ)
+
+    checks = await asyncio.to_thread(lambda: Checkup(api).check_all())
+
+    assert "ServerUnreachable" in {check.code for check in checks}
+
+
+async def test_an_idle_server_rarely_counts_its_holders():
+    async with site_of(age=100) as site:
+        await site.world.clock.advance(500)
+
+        assert site.world.node.surveyor.taken == 1
+
+
+@pytest.mark.parametrize(
+    ("days", "found"),
+    [(31, {}), (29, {"ExpiresLater": "warning"}), (6, {"ExpiresSoon": "failure"}), (0.5, {"ExpiresNow": "failure"})],
+)
+async def test_each_alert_of_an_expiry_has_a_finding(days, found):
+    ends = local_time() + timedelta(days=days + 7)  # a person must act a week earlier
+    async with site_of(certificate=(ends - timedelta(days=120 if days > 7 else 60), ends)) as site:
+        assert await site.agreed() == found
 
 
 async def test_only_a_token_with_acl_read_learns_the_name_of_an_auth_method(site):

@@ -7,9 +7,8 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.api import API
-from caserver.cli.ca.older_facts import issuer_warnings
+from caserver.cli.ca.issuer_check import check_issuer
 from caserver.cli.flags import Parsed
-from caserver.health.cluster import check_issuer
 from caserver.server.authority.jwts.issuer_url import lost_server, wrong_port
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.partners import Side, internet
@@ -96,10 +95,10 @@ def test_doctor_warns_of_a_lost_server_and_needs_no_issuer():
     ca.routes[ISSUER] = lambda *_: json.dumps({"Warnings": [lost]}).encode()
     with serving(ca) as address:
         api = API(Parsed(), {"CONSUL_HTTP_ADDR": address})
-        (check,) = check_issuer(issuer_warnings(api))
+        (check,) = check_issuer(api)
         ca.routes[ISSUER] = lambda *_: Refusal(404, "unknown")
 
-        assert issuer_warnings(api) == []
+        assert check_issuer(api) == []
     assert ("names no server" in check.result, "jwt-issuer enable" in check.remedy, check.is_warning) == (True,) * 3
 
 

@@ -23,6 +23,7 @@ from caserver.server.api.handlers.revocation import RevocationStatus
 from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.authority.cluster_servers import servers
+from caserver.server.node.survey import Survey
 from caserver.server.operations.ca import ReadCleanups, ReadForecast, ReadRevocation
 from caserver.server.operations.cluster import ReadIndex, ReadServers
 from caserver.server.operations.health import ReadCondition
@@ -40,12 +41,19 @@ class Gathering:
     """One look at the cluster, from this server."""
 
     def __init__(
-        self, node: NodeView, ask_leader: AskLeader, may: Callable[[Permission], bool], *, tries: bool = False
+        self,
+        node: NodeView,
+        ask_leader: AskLeader,
+        may: Callable[[Permission], bool],
+        survey: Callable[[], Awaitable[Survey]],
+        *,
+        tries: bool = False,
     ) -> None:
-        """``may`` says what the caller may read. ``tries``: the servers make their trials now, and count their holders."""
+        """``may`` says what the caller may read. ``tries``: the servers make their trials now."""
         self._node = node
         self._ask_leader = ask_leader
         self._may = may
+        self._survey = survey
         self._tries = tries
         self._facts = Facts(instant(epoch_seconds(node.clock)), node.log.state.level, {}, is_led=False)
 
@@ -146,7 +154,7 @@ class Gathering:
     async def _read_holders(self) -> None:
         node = self._node
         facts = self._facts
-        survey = await node.surveyor.current(exact=self._tries)
+        survey = await self._survey()
         if facts.bundle["Roots"]:
             facts.holders = _plain(holders.holders_of(node, survey))
         if not node.gate.mode.enabled:  # no host can join

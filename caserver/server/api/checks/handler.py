@@ -84,13 +84,16 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
 
     A server without a leader answers, too. Hosts, tokens and the names of auth methods also need ``acl:read``, and the settings
     of the servers need ``agent:read``.
+
+    This route never counts the holders. Their findings are a few seconds old, or up to a minute in a large fleet. To count them
+    anew, first read ``/v1/connect/ca/holders`` at the same server.
     """
     check_ca(node, call)
     tries = call.options.flag("try")
     with_details = call.options.flag("details")
     caller = call.caller(node)
-    gathering = Gathering(node, partial(node.leader.execute, caller), partial(node.gate.allows, caller), tries=tries)
-    facts = await gathering.facts()
+    may = partial(node.gate.allows, caller)
+    facts = await Gathering(node, partial(node.leader.execute, caller), may, node.surveyor.latest, tries=tries).facts()
     judgement = node.sightings.aged(judge(facts, with_key_exchange=tries), node.clock.monotonic())
     document = Checks(
         verdict=judgement.word,

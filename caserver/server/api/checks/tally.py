@@ -77,7 +77,7 @@ class Tally:
         if leader is not None and leader != node.node_name:
             return await _of_leader(node)
         # The token of a scrape has only agent:read. It gets codes and numbers, but no names.
-        facts = await Gathering(node, node.telemetry.dispatcher.read_own, may=lambda _: True).facts()
+        facts = await Gathering(node, node.telemetry.dispatcher.read_own, lambda _: True, node.surveyor.current).facts()
         judgement = node.sightings.aged(judge(facts), node.clock.monotonic())
         counts = Counter((check.code, str(check.severity)) for check in judgement.findings)
         counts.update(_NOT_CHECKED for _ in judgement.unread)

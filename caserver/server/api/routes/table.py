@@ -431,7 +431,7 @@ ROUTES: tuple[Route, ...] = (
         "/v1/operator/checks",
         get_checks,
         Checks,
-        Parameter("try", "First makes trial signatures, fetches key sets and counts the holders anew.", _Flag),
+        Parameter("try", "First makes trial signatures, and fetches key sets.", _Flag),
         Parameter("details", "Adds the checks that have passed, and facts about the cluster.", _Flag),
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
