@@ -108,7 +108,7 @@ def check_expiry(forecast: Any) -> list[Check]:
         if by_notice or each["Urgent"] or each["Problem"]:
             why = f", and its renewal fails: {each['Problem']}" if each["Problem"] else ""
             expires = datetime.fromisoformat(each["ExpiresAt"])
-            code = "RenewalFails" if each["Automatic"] else by_notice or "ExpiresSoon"
+            code = "RenewalFails" if each["Problem"] and not each["Urgent"] else by_notice or "ExpiresSoon"
             remedy = "" if each["Automatic"] else each["Action"]  # otherwise it is an action of caserver
             subject = each["Subject"]
             found.append(finding(code, "expiry", f"{subject} expires{why}", remedy, fails_at=expires, subject=subject))

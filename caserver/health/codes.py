@@ -213,7 +213,6 @@ READY_CODES = {
     "KeyUnreachable": Code(
         "This server cannot sign with the key in its HSM. If this server is the leader, no leaves are signed.",
         "follow the reason on that server, which notices the repair; see pkcs11 (caserver help pkcs11)",
-        alert=_SIGNING,
     ),
     "ProviderUnavailable": Code(
         "The provider, which keeps the keys of the CA, does not answer.",
@@ -257,7 +256,7 @@ READY_CODES = {
     ),
     "VaultRootChanged": Code(
         "In Vault, the engine at `RootPKIPath` is gone, or another root has become its default issuer. While the active "
-        "root still exists there, the verdict has only the warning `VaultRotationUnfinished`.",
+        "root still exists there, the verdict has only the warning `VaultRotationUnfinished`. Otherwise follow the reason.",
         "caserver connect ca rotate uses the new default; or undo the change in Vault",
         grace=GRACE,
     ),
@@ -307,9 +306,10 @@ CODES = READY_CODES | {
         _WARNING,
     ),
     "VaultRotationUnfinished": Code(
-        "The engine at `RootPKIPath` has a new default issuer, which caserver does not use yet. The former issuer still works.",
+        "The engine at `RootPKIPath` has a new default issuer, which caserver does not use yet. The former issuer still exists.",
         "run the command in the reason; keep the former issuer in Vault until then",
         _WARNING,
+        alert="Degraded",
         replaces="VaultRootChanged",
     ),
     "KeySetUnavailable": Code(
@@ -325,7 +325,7 @@ CODES = READY_CODES | {
         "check that this server reaches the forward port of the leader, and read the logs of both",
     ),
     "ServerSilent": Code(
-        "A server is connected, but has not told the result of its trial.",
+        "A server is connected, but has not reported the result of its trial.",
         "check that the servers reach its forward port, and read its log",
         grace=GRACE,
     ),
@@ -381,6 +381,11 @@ CODES = READY_CODES | {
         "The servers do not know every holder of an old leaf, or whether a holder still runs.",
         "check those services with doctor -tls; see: caserver connect ca leaves -root=former",
         _WARNING,
+    ),
+    "HoldersNotCounted": Code(
+        "The server has not compared the holders with the present roots yet, so their faults are unknown.",
+        "wait a moment; if this lasts, read the log of that server",
+        grace=GRACE,
     ),
     "HoldersVanished": Code(
         "Ephemeral machines are out of contact, but have not said that they shut down.",
@@ -468,9 +473,14 @@ def finding(
     return Check(name, text, remedy or row.remedy, fails_at, is_warning, code, max(0.0, lasted) < row.grace, subject)
 
 
+def replaced_by(code: str) -> str:
+    """Return the released code that this code replaces; empty if there is none."""
+    return CODES.get(code, _UNKNOWN).replaces
+
+
 def most_exact(checks: Sequence[Check]) -> list[Check]:
     """Return the checks without the findings that another finding replaces."""
-    replaced = {CODES.get(check.code, _UNKNOWN).replaces for check in checks} - {""}
+    replaced = {replaced_by(check.code) for check in checks} - {""}
     return [check for check in checks if check.code not in replaced]
 
 

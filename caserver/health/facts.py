@@ -64,6 +64,7 @@ class Facts:
     settings: Any = field(default_factory=dict)  # of the server that answers: its DebugConfig, and Backups
     hosts: Any = field(default_factory=dict)
     holders: Any = field(default_factory=dict)
+    uncounted_on: str = ""  # the server that answers, if its latest census is older than the present roots
     revocation: Any = field(default_factory=dict)  # while one is unfinished
     algorithms: Any = field(default_factory=dict)
     cleanups: Any = ()

@@ -88,6 +88,9 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
 
 
 def _check_holders(facts: Facts) -> list[Check]:
+    if facts.uncounted_on:
+        text = f"{facts.uncounted_on} has not compared the holders with the present roots yet"
+        return [finding("HoldersNotCounted", "holders", text, lasted=0.0)]
     if not facts.holders:
         reason = facts.unread.get(REPORTS, TOO_OLD)
         return [] if reason == TOO_OLD else [finding("NotChecked", "holders", f"not checked: {reason}")]

@@ -7,10 +7,8 @@ from math import inf
 from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement
 
-_RECURRING = {
-    "NoLeader",
-    "ServerUnreachable",
-}  # their ages are exact, and each step of a rolling restart causes them anew
+# Their ages are exact, and each step of a rolling restart causes them anew.
+_RECURRING = {"NoLeader", "ServerUnreachable"}
 _GAP_MAX = 35.0  # seconds between two looks; after a longer gap, the fault may be a new one
 
 
@@ -30,7 +28,9 @@ class Sightings:
             if check.is_pending and check.code not in _RECURRING
         }
         self._since = {key: former.get(key, now) for key in pending.values()}
+        # Two looks alone may have met two short faults.
+        seen_twice = {key for key, since in former.items() if since < self._looked_at}
         self._looked_at = now
-        overdue = {check for check, key in pending.items() if now - self._since[key] >= GRACE}
+        overdue = {check for check, key in pending.items() if key in seen_twice and now - former[key] >= GRACE}
         checks = [check._replace(is_pending=False) if check in overdue else check for check in judgement.checks]
         return judgement._replace(checks=checks)

@@ -46,11 +46,11 @@ def _not_in_conditions(facts: Facts, problems: Iterable[Any]) -> Iterator[Any]:
     told = {fault.reason for condition in facts.conditions for fault in condition.faults}
     for problem in problems:
         code = problem["Code"]
-        if not has_grace(code):
-            yield problem
-        elif code not in READY_CODES:  # the released route has a failed trial only after its grace
+        if code not in READY_CODES:  # the released route has a failed trial only after its grace
             if problem["Reason"] not in told:
                 yield problem
+        elif not has_grace(code):
+            yield problem
         elif not (has_leader or code in _OF_MEMBERSHIP):
             yield problem | {"Lasted": 0.0}
 

@@ -59,12 +59,11 @@ groups:
           runbook_url: caserver/docs/runbooks/stolen-root.md
 
       # SigningFails gives way to a code that names the cause, unless that code has not fired within three minutes.
-      # KeyUnreachable does not count on a follower. The other lists are frozen: they serve release 0.4.0 and older.
+      # KeyUnreachable counts only on the leader. The other lists are frozen: they serve release 0.4.0 and older.
       - alert: CaserverSigningAtRisk
         expr: >-
           max by (code) (
             caserver:findings{alert="SigningAtRisk"}
-            unless on (code) caserver_degraded{job="caserver", code="KeyUnreachable"}
             unless (caserver:findings{code="SigningFails"} and on () (
               ALERTS{alertname="CaserverSigningAtRisk", code!="SigningFails", alertstate="firing"}
               or ALERTS{alertname="CaserverSigningAtRisk", code!="SigningFails"} unless on () caserver:findings{code="SigningFails"} offset 3m
@@ -111,6 +110,7 @@ groups:
             or on (code) group by (code) (caserver:findings{alert="Degraded"})
               unless on (code) (caserver:findings{code="ServerUnreachable"}
                 and on () ALERTS{alertname=~"Caserver(NoLeader|ServerDown|ServerBehind)"})
+              unless on (code) (caserver:findings{code="VaultRotationUnfinished"} and on () caserver_degraded{code="VaultRootChanged"})
             or group by (code) (caserver:findings:returning{alert="Degraded"})
               unless on (code) ALERTS{alertname="CaserverDegraded", instance!="", alertstate="firing"}
           )
@@ -142,8 +142,6 @@ groups:
         expr: >-
           group by (code) (
             caserver:findings{alert="CheckWarns"}
-            unless (caserver:findings{code="VaultRotationUnfinished"}
-              and on () ALERTS{alertname="CaserverDegraded", code="VaultRootChanged", alertstate="firing"})
             unless (caserver:findings{code=~"NotChecked|SigningNotChecked"}
               and on () ALERTS{alertname=~"Caserver(NoLeader|ServerDown|ServerBehind)", alertstate="firing"})
             unless (caserver:findings{code="RevocationBlocked"}

@@ -81,8 +81,16 @@ class Checkup:
         return found._replace(checks=[self.clock, *checks])
 
     def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
-        """Return only the checks of ``judge``, for programs written against release 0.4.0."""
-        return list(self.judge(tries=with_key_exchange).checks)
+        """Return the checks, and keep the facts as attributes; for programs written against release 0.4.0."""
+        self._count_holders()
+        judgement = self.judge(tries=with_key_exchange)
+        names = "health", "forecast", "upgrade", "settings", "hosts", "holders"
+        vars(self).update({name: getattr(self.facts, name) for name in names}, unread=dict(judgement.unread))
+        return list(judgement.checks)
+
+    def _count_holders(self) -> None:
+        with suppress(CommandFailed):  # the verdict then uses the census that the server takes in the background
+            self._api.call("", "GET", "/v1/connect/ca/holders", query={"stale": ""})
 
     def _of_server(self, *, tries: bool) -> Judgement | None:
         """Return the judgement of the server; None if it is too old to have one."""
@@ -92,8 +100,7 @@ class Checkup:
         query = {"details": ""}
         if tries:
             query["try"] = ""
-            with suppress(CommandFailed):  # the next request shows the cause
-                self._api.call("", "GET", "/v1/connect/ca/holders", query={"stale": ""})
+            self._count_holders()
         try:
             reply = self._api.call(f"Error reading {_CHECKS}", "GET", _CHECKS, query=query)
         except CommandFailed as exc:

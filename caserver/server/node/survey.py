@@ -1,7 +1,7 @@
 """The holders as every signal shows them: commands, metrics and the page.
 
 A census walks all holders, and signals ask every few seconds. So a survey is kept until something arrives that can change its
-findings. Renewals and logins of healthy holders cannot. The verdict reads only the kept survey, which ``Surveyor.run`` renews.
+findings. Renewals and logins of healthy holders cannot. The route of the verdict reads only the kept survey, which ``Surveyor.run`` renews.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.pod_times import PROJECTION
-from caserver.errors import Unavailable
 from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.census import Census, pause_after
 from caserver.server.holders.deleted import lacks_service
@@ -44,8 +43,8 @@ from caserver.server.state.views.lifecycle import links
 LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
 _LOOK_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
-REFRESH = 2.0  # seconds between two looks in the background
-_RESTS = 6  # times ``pause_after`` before the next of these looks, so a minute at most
+REFRESH = 2.0  # least seconds between two looks in the background
+_BACKGROUND_FACTOR = 6  # in a large fleet, the background pauses this many times as long as callers do
 
 _log = structlog.get_logger("caserver.node.survey")
 
@@ -131,7 +130,7 @@ class _Kept(Struct):
     until: float
     edits: object
     others: set[Holder]  # all holders that are no hosts
-    roots: object  # with which it has compared the holders
+    roots: object  # ``_roots`` at the time of the census
     pause: float  # least seconds between two censuses of this size
 
 
@@ -159,12 +158,11 @@ class Surveyor:
                 kept = await self._take()
             return kept.survey
 
-    async def latest(self) -> Survey:
-        """Return the kept survey, and start no census. Unavailable if it has compared the holders with other roots."""
+    async def latest(self) -> Survey | None:
+        """Return the kept survey, and start no census; None if it has compared the holders with other roots."""
         async with self._turn:
-            if self._kept is None or self._kept.roots != _roots(self._log.state, self._log.leadership):
-                raise Unavailable("this server has not compared them with the present roots yet")
-            return self._kept.survey
+            kept = self._kept
+            return kept.survey if kept and kept.roots == _roots(self._log.state, self._log.leadership) else None
 
     async def run(self) -> None:
         """Renew the kept survey when it is outdated, until cancelled."""
@@ -175,9 +173,8 @@ class Surveyor:
             except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
                 _log.exception("cannot count the holders")
                 self._kept = None
-            if rest := int(_RESTS * self._kept.pause if self._kept else LASTS_WITH_FINDINGS):
-                await self._clock.sleep(rest)
-            await wait_at_most(self._clock, REFRESH, self._log.changed(_roots, roots))
+            pause = _BACKGROUND_FACTOR * self._kept.pause if self._kept else LASTS_IN_DOUBT
+            await wait_at_most(self._clock, max(REFRESH, pause), self._log.changed(_roots, roots))
 
     async def promptly(self) -> Survey | None:
         """As ``current``, but return the former survey rather than wait for a server that hangs."""

@@ -313,6 +313,8 @@ class Revoke(Request[RevocationReport], frozen=True):
 class ReadRevocation(Request[RevocationReport], frozen=True):
     """Return how far the latest revocation is."""
 
+    counts: bool = True  # False: take no census, and return the result of the leader's latest one
+
 
 class DenialChanged(Answer, frozen=True):
     """The service is denied, or allowed, at ``index``; a plan has the index of the state that it describes."""

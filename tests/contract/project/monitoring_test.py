@@ -138,6 +138,11 @@ FINDINGS = {
         {code("VaultRootChanged"): 1, **findings("VaultRotationUnfinished")},
         "Degraded:VaultRootChanged",
     ),
+    "leader without its HSM": (
+        {code("KeyUnreachable"): 1, **findings("KeyUnreachable")},
+        "SigningAtRisk:KeyUnreachable",
+    ),
+    "no backup on a server that is not scraped": (findings("BackupOverdue"), "BackupOverdue:BackupOverdue"),
     "no renewal": (findings("IntermediateExpiring", "RenewalFails"), "Degraded:IntermediateExpiring"),
     "one gone": ({UP3: 0, AUTOPILOT: 0, **findings("ServerUnreachable", "NotChecked")}, "ServerDown"),
     "all cut off": (LEADERLESS | findings("NoLeader", "NotChecked", "ServerUnreachable"), "NoLeader"),
@@ -158,7 +163,7 @@ FINDINGS = {
 # The metric that comes with a finding, and names its server, holder or certificate. Older servers have only this metric.
 URGENT_SECONDS = int(URGENT.total_seconds())
 DETAILS = [
-    *((name, {code(name): 1}) for name in READY_CODES),
+    *((name, {code(name, 2): 1}) for name in READY_CODES),
     *((name, {EXPIRING: days * DAY - 1}) for days, name in EXPIRY_CODES.items()),
     ("ExpiresSoon", {EXPIRING: min(EXPIRY_CODES) * DAY + 1}),
     ("HolderFails", {FAILS: 1}),

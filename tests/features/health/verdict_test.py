@@ -1,14 +1,10 @@
 """Route, commands and metric give one severity, at the leader and at a follower."""
 
 import asyncio
-import io
-import json
 import re
-from contextlib import asynccontextmanager, nullcontext, redirect_stdout
 from datetime import timedelta
 
 import pytest
-import pytest_asyncio
 from msgspec.structs import replace
 
 from caserver.cli import main
@@ -17,99 +13,19 @@ from caserver.cli.ca.checkup import Checkup
 from caserver.cli.ca.outcome import await_outcome
 from caserver.cli.flags import Parsed
 from caserver.cli.waiting import local_time
-from caserver.common.environment import InlineWorkers, release
-from caserver.errors import ProviderRefused, ProviderUnavailable
+from caserver.errors import ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
-from caserver.server.daemon.supervision import Supervisor
-from caserver.server.internode.releases import Release
 from caserver.server.node.frames import encode_answer
 from caserver.server.node.survey import REFRESH
 from caserver.server.operations.cluster import ReadAt
-from caserver.server.providers.builtin.factory import BuiltinFactory
-from caserver.server.raft.status import PeerStatus
-from tests.contract.acl_world import MASTER, get, put, secret_of
-from tests.contract.revoking import fleet_of, read
+from caserver.server.providers.ports import Health
+from tests.contract.acl_world import get, put, secret_of
+from tests.contract.revoking import read
 from tests.contract.world import running
+from tests.features.health.site import DOWN, FORMER, METRICS, REFUSED, site_of
 from tests.testkit.builders import jwts
-from tests.testkit.doubles.fakes import ManualClock, ProviderControl, SeededEntropy, controlled, settle
+from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.scripted import scripted_server
-
-CHECKS = "/v1/operator/checks"
-METRICS = "/v1/agent/metrics?format=prometheus"
-REFUSED = ProviderRefused("permission denied")
-FORMER = dict.fromkeys(("n1", "n2", "n3"), Release(release(), 4))
-DOWN = PeerStatus(connected=False, voter=True, last_contact=1.0, steady_for=600.0, last_index=0, last_term=0)
-
-
-class Site:
-    """Three servers, of which n1 leads."""
-
-    def __init__(self, fleet, provider):
-        self.fleet = fleet
-        self.world = fleet.world
-        self.provider = provider
-        address = "{}:{}".format(*self.world.server.addresses[0])
-        self.environ = {"CONSUL_HTTP_ADDR": address, "CONSUL_HTTP_TOKEN": MASTER}
-
-    async def run(self, words, token=MASTER):
-        with redirect_stdout(io.StringIO()) as printed:
-            code = await asyncio.to_thread(main, words.split(), self.environ | {"CONSUL_HTTP_TOKEN": token})
-        return code, printed.getvalue()
-
-    async def checks(self, query="", token=MASTER):
-        return read(await get(self.world, CHECKS + query, token))
-
-    async def of_route(self):
-        return severities((await self.checks())["Findings"])
-
-    async def of_command(self, words):
-        _, printed = await self.run(f"{words} -format=json")
-        return severities(json.loads("{" + printed.partition("{\n")[2])["Checks"])
-
-    async def of_metric(self, token=MASTER):
-        text = (await get(self.world, METRICS, token)).text
-        series = re.findall(r'^caserver_findings\{code="(\w+)",severity="(\w+)"', text, re.MULTILINE)
-        return severities({"Code": code, "Severity": severity} for code, severity in series)
-
-    async def while_time_passes(self, request):
-        asking = asyncio.ensure_future(request)
-        while not asking.done():
-            await self.world.clock.advance(1)
-        return asking.result()
-
-    async def agreed(self):
-        """Return the severity of each code, on which all signals must agree. `doctor` is last, because it makes trials."""
-        found = await self.of_route()
-        assert await self.of_metric() == found
-        for words in ("status", "doctor -wait=0s", "connect ca doctor -wait=0s"):
-            assert await self.of_command(words) == found, words
-        return found
-
-
-def severities(checks):
-    usual = {"", "NotForProduction", "NotChecked"}
-    return {check["Code"]: check["Severity"] for check in checks if check["Code"] not in usual}
-
-
-@asynccontextmanager
-async def site_of(node="n1", *, age=0, surveys=True, **options):
-    clock = ManualClock(
-        local_time().replace(microsecond=0) - timedelta(seconds=age)
-    )  # commands compare it with their own
-    provider = ProviderControl()
-    providers = {"consul": controlled(BuiltinFactory(clock, SeededEntropy(), InlineWorkers()), provider)}
-    validity = clock.now() - timedelta(days=1), clock.now() + timedelta(days=900)
-    parts = {"clock": clock, "certificate": validity, "providers": providers}
-    async with fleet_of(dev=False, node=node, **parts | options) as fleet:
-        await clock.advance(age)
-        async with Supervisor().running("survey", fleet.world.node.surveyor.run) if surveys else nullcontext():
-            yield Site(fleet, provider)
-
-
-@pytest_asyncio.fixture(params=["n1", "n2"])
-async def site(request):
-    async with site_of(request.param) as found:
-        yield found
 
 
 async def test_a_healthy_cluster_has_signed_a_trial_leaf(site):
@@ -314,54 +230,6 @@ async def test_a_leader_with_a_hanging_disk_does_not_blame_the_network():
         assert await site.agreed() == {"LogStalled": "failure"}
 
 
-@pytest.mark.parametrize("query", ["", "?try&details"])
-async def test_the_route_starts_no_census_during_a_rotation(site, query):
-    await site.fleet.agent("web-1")
-    await put(site.world, "/v1/connect/ca/rotate")
-    await settle()
-    before = site.world.node.surveyor.taken
-
-    assert (await site.checks(query))["NotChecked"] == []
-    assert site.world.node.surveyor.taken == before
-
-
-async def test_a_count_for_former_roots_is_no_evidence():
-    async with site_of(age=100, surveys=False) as site:
-        assert (await site.checks())["Verdict"] == "unknown"
-        await site.run("status")
-        assert (await site.checks())["NotChecked"] == []
-
-        await put(site.world, "/v1/connect/ca/rotate")
-
-        assert "with the present roots yet" in (await site.checks())["NotChecked"][0]["Reason"]
-
-
-@pytest.mark.parametrize("words", ["status", "doctor", "connect ca doctor"])
-async def test_a_command_does_not_wait_for_the_count_in_the_background(site, words):
-    await site.world.clock.advance(100)
-    agent = await site.fleet.agent("web-1")
-
-    await agent.report(Obstacle="CommandFailed")
-
-    assert (await site.of_command(words))["HolderFails"] == "failure"
-
-
-async def test_a_program_of_the_former_release_gets_the_checks(site):
-    site.world.rafts["n1"].unhealthy["n3"] = DOWN
-    api = API(Parsed({}, ()), site.environ)
-
-    checks = await asyncio.to_thread(lambda: Checkup(api).check_all())
-
-    assert "ServerUnreachable" in {check.code for check in checks}
-
-
-async def test_an_idle_server_rarely_counts_its_holders():
-    async with site_of(age=100) as site:
-        await site.world.clock.advance(500)
-
-        assert site.world.node.surveyor.taken == 1
-
-
 @pytest.mark.parametrize(
     ("days", "found"),
     [(31, {}), (29, {"ExpiresLater": "warning"}), (6, {"ExpiresSoon": "failure"}), (0.5, {"ExpiresNow": "failure"})],
@@ -467,3 +335,43 @@ async def test_a_follower_that_catches_up_does_not_blame_the_network():
 
         assert await site.of_metric() == {}
         assert await site.while_time_passes(site.of_route()) == {"ServerBehind": "pending"}
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+@pytest.mark.parametrize("options", [{}, {"releases": FORMER}], ids=["level 5", "level 4"])
+async def test_a_slow_rotation_in_vault_is_one_warning(node, options):
+    async with site_of(node, **options) as site:
+        now = site.world.clock.now().timestamp()
+        site.provider.health = Health(
+            2.0,
+            problems=(("VaultRootChanged", "a new default"),),
+            warnings=(("VaultRotationUnfinished", "a new default"),),
+            token_renews_at=now,
+            token_expires_at=now + 3600,
+        )
+        await site.world.hop.servers["n1"].authority.try_signing()
+
+        await site.world.clock.advance(2 * GRACE)
+
+        assert await site.of_route() == {"VaultRotationUnfinished": "warning"}
+        assert str(await site.checks()).count("a new default") == 1
+
+
+@pytest.mark.parametrize(("days", "code"), [(60, "RenewalFails"), (20, "RenewalFails"), (3, "ExpiresSoon")])
+async def test_a_token_that_cannot_be_renewed_expires_soon_only_in_its_last_week(days, code):
+    async with site_of() as site:
+        ends = site.world.clock.now() + timedelta(days=days)
+        site.provider.health = Health(2.0, (("VaultTokenExpiring", "cannot be renewed"),), ends.timestamp())
+
+        assert await site.of_command("doctor") == {"VaultTokenExpiring": "failure", code: "failure"}
+
+
+@pytest.mark.parametrize(("is_connected", "last"), [(True, "failure"), (False, "pending")])
+async def test_only_the_third_look_ends_a_grace_and_never_that_of_a_fault_with_an_age(site, is_connected, last):
+    site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, connected=is_connected)
+    seen = []
+    for _ in range(3):
+        seen += (await site.of_route()).values()
+        await site.world.clock.advance(GRACE)
+
+    assert seen == ["pending", "pending", last]

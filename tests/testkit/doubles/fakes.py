@@ -487,6 +487,7 @@ class ProviderControl:
     cleaned_up: list[int] = field(default_factory=list)  # epochs
     hang: asyncio.Event | None = None  # while set to an event, sign_leaves waits for it
     useless_cross_signing: bool = False  # cross_sign returns its argument
+    health: Health | None = None  # the result of check_health
 
     def note(self, member: str) -> None:
         """Record one call; raises the failure that the test set."""
@@ -533,7 +534,7 @@ class FakeProvider:
 
     async def check_health(self, now: datetime) -> Health:
         self._control.note("check_health")
-        return await self._inner.check_health(now)
+        return self._control.health or await self._inner.check_health(now)
 
     async def run_trial(self, sign):
         return await self._inner.run_trial(sign)

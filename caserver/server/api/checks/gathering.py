@@ -45,7 +45,7 @@ class Gathering:
         node: NodeView,
         ask_leader: AskLeader,
         may: Callable[[Permission], bool],
-        survey: Callable[[], Awaitable[Survey]],
+        survey: Callable[[], Awaitable[Survey | None]],
         *,
         tries: bool = False,
     ) -> None:
@@ -120,7 +120,8 @@ class Gathering:
             facts.cleanups = _plain(Cleanups.from_attributes(await self._ask_leader(ReadCleanups())))["Cleanups"]
         if is_unfinished(node.log.state):
             with suppress(CaserverError):  # as below cluster level 5; the finding then lacks only its exact remedy
-                revocation = _plain(RevocationStatus.of(await self._ask_leader(ReadRevocation()), node.log.state))
+                report = await self._ask_leader(ReadRevocation(counts=False))
+                revocation = _plain(RevocationStatus.of(report, node.log.state))
                 facts.revocation = revocation if revocation["RootIDs"] else {}
 
     async def _read_without_leader(self) -> None:
@@ -155,6 +156,9 @@ class Gathering:
         node = self._node
         facts = self._facts
         survey = await self._survey()
+        if survey is None:
+            facts.uncounted_on = node.node_name
+            return
         if facts.bundle["Roots"]:
             facts.holders = _plain(holders.holders_of(node, survey))
         if not node.gate.mode.enabled:  # no host can join

@@ -83,7 +83,9 @@ _SHOWN_MAX = 64  # characters of an unknown name
 _PAUSE_MIN = 0.25
 _PAUSE_BLOCKED = 4.0
 _PAUSE_FAILED = 10.0
+_PAUSE_IDLE = 10.0  # while only a caller can continue the revocation
 _PAUSE_SHARE = 0.04
+_LOOK_WAIT = 3.0  # seconds that a reader waits for the first look at a step
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
 _NEW_FILE = (
     "the trust bundle has changed since you last gave -delivered={}, so the flag does not count this time; when that "
@@ -131,17 +133,22 @@ class Revocations:
         self._clock = clock
         self._turn = asyncio.Lock()  # two callers must not both find that the root needs a rotation
         self._latest: Look | None = None  # all who watch share it
+        self._looked = asyncio.Event()
         self._fault = ""  # why the last attempt of the leader has failed
 
     async def run(self) -> None:
-        """Finish each revocation that needs no caller, until cancelled."""
+        """Finish each revocation that needs no caller, and watch the holders of any other; until cancelled."""
         self._latest = None
         while True:
-            await self._log.changed(_needs_no_caller, False)
-            if await self.look():
+            await self._log.changed(_is_watched, False)
+            if not _needs_no_caller(self._log.state, self._log.leadership):
+                seen = (await self._recent_look()).occasion
+                await wait_at_most(self._clock, _PAUSE_IDLE, self._log.changed(_occasion, seen))
+            elif await self.look():
                 seen = occasion_of(self._log.state)
                 await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
             else:
+                await self._recent_look()
                 await self._clock.sleep(_PAUSE_FAILED)
 
     async def look(self) -> bool:
@@ -169,17 +176,33 @@ class Revocations:
         pause = min(_PAUSE_SHARE * self._observer.waited(), _PAUSE_BLOCKED)
         return max(_PAUSE_MIN, pause, pause_after(holders))
 
-    async def read(self, _caller: Caller, _request: ReadRevocation) -> RevocationReport:
+    async def read(self, _caller: Caller, request: ReadRevocation) -> RevocationReport:
         """Return how far the latest revocation is; NotFound if there was none."""
         await self._log.barrier()  # a deposed leader could show the end of the former revocation
         state = self._log.state
         if not state.revocation:
             raise NotFound("this cluster has had no revocation")
-        look = self._latest
-        if look is None or look.occasion != occasion_of(state) or self._clock.monotonic() - look.at > 2 * self._pause():
-            look = await self._look(Revoke(None))
+        report = (await (self._recent_look() if request.counts else self._own_look())).report
         fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
-        return replace(look.report, details=look.report.details and replace(look.report.details, fault=fault))
+        return replace(report, details=report.details and replace(report.details, fault=fault))
+
+    def _kept_look(self) -> Look | None:
+        return self._latest if self._latest and self._latest.occasion == occasion_of(self._log.state) else None
+
+    async def _own_look(self) -> Look:
+        """Return the look that ``run`` takes at the present step; Unavailable if that takes long."""
+        if self._kept_look() is None and is_unfinished(self._log.state):
+            self._looked.clear()
+            await wait_at_most(self._clock, _LOOK_WAIT, self._looked.wait())
+        if look := self._kept_look():
+            return look
+        raise Unavailable("the leader has not counted the holders for this step yet; try again")
+
+    async def _recent_look(self) -> Look:
+        look = self._kept_look()
+        if look is None or self._clock.monotonic() - look.at > 2 * self._pause():
+            return await self._look(Revoke(None))
+        return look
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
@@ -324,6 +347,7 @@ class Revocations:
             look = await self._observer.look(self._log.state, force=request.force)
         if not (request.force or request.delivered):
             self._latest = look
+            self._looked.set()
         return look
 
     async def _end(self, attempt: Attempt, report: RevocationReport) -> RevocationReport:
@@ -362,6 +386,12 @@ async def _store(attempt: Attempt, command: _Decision | None) -> None:
         if isinstance(result := await attempt.submit(command), Refused):
             raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
         _log.warning("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
+
+
+def _is_watched(state: CAState, leadership: Leadership) -> bool:
+    """Select whether the leader looks at the holders: for its own steps, or for readers."""
+    has_readers = state.level >= ReadRevocation.operation.level
+    return is_unfinished(state) if has_readers else _needs_no_caller(state, leadership)
 
 
 def _needs_no_caller(state: CAState, _leadership: Leadership) -> bool:

@@ -149,13 +149,14 @@ def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:
         return
     expires, renewal = int(health.token_expires_at), health.token_renews_at
     overdue = renewal is None or renewal <= now
+    causes = [reason for code, reason in health.problems if code != "VaultRootChanged"]  # that stops no renewal
     yield Expiry(
         subject=f"{provider} token",
         action=_replacement(health) if renewal is None else "Renew it",
         act_at=expires if renewal is None else int(renewal),
         expires_at=expires,
         automatic=renewal is not None,
-        problem=health.problems[0][1] if overdue and health.problems else "",
+        problem=causes[0] if overdue and causes else "",
     )
 
 

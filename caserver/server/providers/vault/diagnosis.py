@@ -1,4 +1,4 @@
-"""Names the change in Vault that keeps the intermediate from signing. Whether it signs is the question of the trials."""
+"""Finds the cause of a failed signature in Vault: a deleted issuer, or a replaced engine."""
 
 from __future__ import annotations
 
