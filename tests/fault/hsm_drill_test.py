@@ -10,6 +10,7 @@ import pytest
 
 from caserver.server.node import archive
 from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.machine.revocation import is_unfinished
 from tests.fault.company_root_test import connect_ca, succeeded
 from tests.fault.hsm_test import new_leaf, saved_state
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, keygen, wait_for
@@ -55,7 +56,9 @@ def newest_backup(cluster):
     def current():
         path = max((cluster.directory / "backups").glob(f"*-{node.name}-*.snap"), key=lambda each: each.name[-11:])
         state = decode_state(archive.read(io.BytesIO(path.read_bytes()))[1])
-        return shutil.copy(path, cluster.directory) if [each.id for each in state.roots] == [root] else None
+        # In a copy with an unfinished revocation, `revoke` would only continue that revocation.
+        is_current = [each.id for each in state.roots] == [root] and not is_unfinished(state)
+        return shutil.copy(path, cluster.directory) if is_current else None
 
     return wait_for("a backup with the active root", current, poll=SLOW_POLL)
 

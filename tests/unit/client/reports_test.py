@@ -236,6 +236,13 @@ def test_a_refused_service_without_a_valid_leaf_is_reported_repeatedly(had_leaf)
     ca = FakeCA(clock := ManualClock())
     ca.take_reports()
     ca.denied = {} if had_leaf else {"web": "Permission denied"}
+
+    def report_while_time_passes():
+        """A jump closes the connections, so a report may need a retry."""
+        clock.jump(0.05)
+        ca.wake()
+        return ca.reports or None
+
     with feeding(ca, runtime=Runtime(clock)):
         ca.reported()
         ca.denied["web"] = "Permission denied"
@@ -243,7 +250,7 @@ def test_a_refused_service_without_a_valid_leaf_is_reported_repeatedly(had_leaf)
             next_roots(ca)
             ca.reports.clear()
             clock.jump(seconds)
-            ca.wake()
+            wait_for("a report", report_while_time_passes)
             ca.reported(expires_at=0, obstacle=Obstacle.NO_LEAF, confirmed=False, verified=False)
 
 
