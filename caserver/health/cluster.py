@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from math import inf
 from typing import Any
@@ -100,11 +100,11 @@ def check_cleanups(cleanups: Iterable[Any], degraded: Iterable[Any]) -> list[Che
     ]
 
 
-def check_expiry(forecast: Any) -> list[Check]:
+def check_expiry(forecast: Any, notices: Mapping[str, int] | None = None) -> list[Check]:
     """Check that nothing expires unless a person acts soon: the answer of ``/v1/connect/ca/forecast``."""
     found, events = list[Check](), forecast["Events"]
     for each in events:
-        by_notice = EXPIRY_CODES.get(each.get("NoticeDays"))  # release 0.4.0 sends only Urgent
+        by_notice = EXPIRY_CODES.get((notices or {}).get(each["Subject"], 0))  # older servers tell only Urgent
         if by_notice or each["Urgent"] or each["Problem"]:
             why = f", and its renewal fails: {each['Problem']}" if each["Problem"] else ""
             expires = datetime.fromisoformat(each["ExpiresAt"])
@@ -183,7 +183,7 @@ def _lacks_of_servers(settings: Any, conditions: Sequence[Condition]) -> Iterato
         yield f"{unsaved[0]} writes no automatic backups", 'set snapshot { dir = "..." } on every server'
 
 
-def check_hosts(status: Any) -> list[Check]:
+def check_hosts(status: Any, *, has_presence: bool = False) -> list[Check]:
     """Warn of copied keys, and of hosts that are out of contact; nothing if no host has joined.
 
     Vanished machines are only counted, because the check of the holders has their warning.
@@ -198,17 +198,19 @@ def check_hosts(status: Any) -> list[Check]:
         found.append(
             ("HostsMissing", f"{status['MissingSinceRestore']} of {total} have not logged in since the restore")
         )
-    found += _hosts_out_of_contact(status)
+    found += _hosts_out_of_contact(status, has_presence=has_presence)
     return [finding(code, "hosts", result) for code, result in found] or [Check("hosts", _host_counts(status))]
 
 
-def _hosts_out_of_contact(status: Any) -> Iterator[tuple[str, str]]:
+def _hosts_out_of_contact(status: Any, *, has_presence: bool) -> Iterator[tuple[str, str]]:
     total = status["Joined"]
     if away := status.get("Away"):
         hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
         yield "HostsAway", f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}"
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
         yield "HostsSilent", f"{status['Silent']} of {total} have not logged in for an hour"
+    elif has_presence and (unknown := status.get("Unknown")) and not status["MissingSinceRestore"]:
+        yield "HostsAway", f"{unknown} of {total} may be away, or may still reconnect after a change of the servers"
 
 
 def _host_counts(status: Any) -> str:

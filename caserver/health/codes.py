@@ -256,8 +256,8 @@ READY_CODES = {
     ),
     "VaultRootChanged": Code(
         "In Vault, the engine at `RootPKIPath` is gone, or another root has become its default issuer. While the active "
-        "root still exists there, the verdict has only the warning `VaultRotationUnfinished`. Otherwise follow the reason.",
-        "caserver connect ca rotate uses the new default; or undo the change in Vault",
+        "root still exists there, the verdict has only a warning with another code.",
+        "undo the change in Vault, or rotate in the way that the reason names",
         grace=GRACE,
     ),
     "VaultIssuerMissing": Code(
@@ -303,6 +303,11 @@ CODES = READY_CODES | {
     "VaultTokenLimited": Code(
         "The Vault token [will not last](providers.md#tokens-that-last), for example because it ends with its parent.",
         "replace the token, as the reason says",
+        _WARNING,
+    ),
+    "VaultCannotRenew": Code(
+        "Vault signs leaves, but the leader's token lacks a permission for the next intermediate, rotation or token renewal.",
+        "add the permission that the reason names",
         _WARNING,
     ),
     "VaultRotationUnfinished": Code(

@@ -59,6 +59,7 @@ class Facts:
     lag: str = ""  # why the state of the server that answers is outdated
     health: Any = field(default_factory=dict)
     forecast: Any = field(default_factory=dict)
+    notices: dict[str, int] = field(default_factory=dict)  # subject -> days within which a person must act
     upgrade: Any = field(default_factory=dict)
     keyring: Any = field(default_factory=dict)
     settings: Any = field(default_factory=dict)  # of the server that answers: its DebugConfig, and Backups

@@ -16,6 +16,7 @@ from caserver.pki.checks import Check, Severity
 Word = Literal["healthy", "warning", "unknown", "problem"]
 
 _REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
+_CONSEQUENCES = {REVOKING, "CleanupOwed"}  # they wait for the repair of other problems
 _WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
 
 
@@ -71,11 +72,11 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
         *reported,
         *check_signing(facts, reported),
-        *(cluster.check_expiry(facts.forecast) if facts.forecast else ()),
+        *(cluster.check_expiry(facts.forecast, facts.notices) if facts.forecast else ()),
         *cluster.check_secret(facts.keyring),
         *cluster.check_names(facts.services),
         *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
-        *cluster.check_hosts(facts.hosts),
+        *cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL),
         *cluster.check_inherited_tokens(facts.tokens),
         *cluster.check_issuer(facts.issuer_warnings),
         *cluster.check_cleanups(facts.cleanups, facts.health.get("Degraded", ())),
@@ -114,8 +115,8 @@ def _unread(facts: Facts) -> dict[str, str]:
 
 
 def _order(check: Check) -> tuple[int, bool, bool]:
-    """Put causes first. Chains fail while another problem prevents a root, and a revocation waits for all other problems."""
-    return _WORST_FIRST.index(check.severity), check.code == REVOKING, check.name == "chains"
+    """Put causes first. Chains fail while another problem prevents a root, so they come late."""
+    return _WORST_FIRST.index(check.severity), check.code in _CONSEQUENCES, check.name == "chains"
 
 
 def _counted(number: int, noun: str) -> str:

@@ -81,7 +81,7 @@ class TrialResult(Struct, frozen=True):
 
     failure: str = ""  # cause and remedy
     unchecked: str = ""  # why no trial was possible
-    warnings: tuple[Problem, ...] = ()  # about the credentials of a follower
+    warnings: tuple[Problem, ...] = ()  # about the credentials of this server
     try_again_in: float = TRIAL_INTERVAL  # seconds, unless the trial has failed
 
 

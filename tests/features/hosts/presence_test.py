@@ -69,3 +69,10 @@ def test_one_host_is_shown_with_the_beginning_of_its_absence(capsys):
 )
 def test_doctor_goes_by_presence_and_by_logins_only_without_it(counts, result, warns):
     assert [(check.result, check.is_warning) for check in check_hosts(STATUS | counts)] == [(result, warns)]
+
+
+@pytest.mark.parametrize(("has_presence", "code"), [(True, "HostsAway"), (False, "")])
+def test_a_failover_does_not_end_the_warning_of_a_host_that_is_off(has_presence, code):
+    (check,) = check_hosts(STATUS | PRESENT | {"Unknown": 1}, has_presence=has_presence)
+
+    assert check.code == code

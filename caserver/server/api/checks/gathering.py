@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from typing import Any
 
 from msgspec import json
@@ -15,7 +16,7 @@ from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, ManagementToken
 from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
-from caserver.server.api.documents.ca import Cleanups, Roots, instant
+from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant
 from caserver.server.api.documents.debug_config import debug_config
 from caserver.server.api.freshness import reached
 from caserver.server.api.handlers import algorithms, connect_ca, holders, hosts, jwts, operator, upgrade
@@ -23,8 +24,9 @@ from caserver.server.api.handlers.revocation import RevocationStatus
 from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.authority.cluster_servers import servers
+from caserver.server.authority.upkeep.forecast import notice
 from caserver.server.node.survey import Survey
-from caserver.server.operations.ca import ReadCleanups, ReadForecast, ReadRevocation
+from caserver.server.operations.ca import Expiry, ReadCleanups, ReadForecast, ReadRevocation
 from caserver.server.operations.cluster import ReadIndex, ReadServers
 from caserver.server.operations.health import ReadCondition
 from caserver.server.operations.request import Request
@@ -112,9 +114,8 @@ class Gathering:
             facts.lag = f"{node.node_name} lacks the latest changes"
         found = await self._ask_leader(ReadServers())
         expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
-        health, forecast = await asyncio.gather(operator.health_of(node, found), connect_ca.forecast_of(node, expiries))
+        health, _ = await asyncio.gather(operator.health_of(node, found), self._read_forecast(expiries))
         facts.health = _plain(health)
-        facts.forecast = _plain(forecast)
         facts.is_led = True
         if node.log.state.cleanups:
             facts.cleanups = _plain(Cleanups.from_attributes(await self._ask_leader(ReadCleanups())))["Cleanups"]
@@ -131,10 +132,18 @@ class Gathering:
             facts.unread[_OF_LEADER] = "no leader is known"
         else:
             facts.leader_fault = facts.unread[_OF_LEADER]
-        facts.forecast = _plain(await connect_ca.forecast_of(node, node.expiries()))
+        await self._read_forecast(node.expiries())
         with self._part("the servers"):
             found = servers(await node.raft.status(), now=node.clock.now().timestamp())
             facts.health = _plain(await operator.health_of(node, found))
+
+    async def _read_forecast(self, known: Sequence[Expiry]) -> None:
+        expiries, unchecked = await connect_ca.with_other_servers(self._node, known)
+        now = epoch_seconds(self._node.clock)
+        self._facts.forecast = _plain(Forecast.of(expiries, now, unchecked=unchecked))
+        self._facts.notices = {
+            expiry.subject: timedelta(seconds=seconds).days for expiry in expiries if (seconds := notice(expiry, now))
+        }
 
     async def _read_state(self) -> None:
         node = self._node

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from functools import cache
 from types import MappingProxyType, SimpleNamespace
 from typing import Annotated, Any, Self, TypeVar
@@ -21,7 +21,7 @@ from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fields
 from caserver.errors import InvalidRequest
 from caserver.pki.certificates import serial_text
-from caserver.server.authority.upkeep.forecast import fails_at, in_order, is_urgent, notice
+from caserver.server.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.server.config.former_keys import SOURCES, without_sources
 from caserver.server.operations import ca
 from caserver.server.operations import ca as operations
@@ -350,9 +350,6 @@ class Expiry(Document, frozen=True):
     automatic: Annotated[bool, Meta(description="Whether caserver acts by itself.")]
     problem: Annotated[str, Meta(description="Why the automatic action fails now.")]
     urgent: Annotated[bool, Meta(description="Whether a person must act within a week.")]
-    notice_days: Annotated[
-        int, Meta(description="A person must act within 1, 7, 30 or 90 days; 0 if there is no reason to warn yet.")
-    ] = 0
 
     @classmethod
     def of(cls, expiry: ca.Expiry, now: int) -> Expiry:
@@ -365,7 +362,6 @@ class Expiry(Document, frozen=True):
             automatic=expiry.automatic,
             problem=expiry.problem,
             urgent=is_urgent(expiry, now),
-            notice_days=timedelta(seconds=notice(expiry, now) or 0).days,
         )
 
 

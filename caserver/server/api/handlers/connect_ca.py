@@ -547,18 +547,18 @@ async def get_forecast(node: NodeView, call: Call) -> Reply:
     else:
         answer = await node.leader.execute(call.caller(node), ReadForecast(consistent=call.options.consistent))
         found = [*answer.expiries, *node.certificates()]
-    return json_reply(node, call, await forecast_of(node, found))
+    expiries, unchecked = await with_other_servers(node, found)
+    return json_reply(node, call, Forecast.of(expiries, epoch_seconds(node.clock), unchecked=unchecked))
 
 
-async def forecast_of(node: NodeView, known: Sequence[Expiry]) -> Forecast:
-    """Add the HTTPS certificates of the other servers."""
+async def with_other_servers(node: NodeView, known: Sequence[Expiry]) -> tuple[list[Expiry], list[str]]:
+    """Add the HTTPS certificates of the other servers; also return the servers that have not answered."""
     found = list(known)
     others = sorted(node.log.leadership.peers)
     answers = dict(zip(others, await asyncio.gather(*(_certificates(node, each) for each in others)), strict=True))
     for expiries in answers.values():
         found += expiries or ()
-    unchecked = [name for name, expiries in answers.items() if expiries is None]
-    return Forecast.of(found, epoch_seconds(node.clock), unchecked=unchecked)
+    return found, [name for name, expiries in answers.items() if expiries is None]
 
 
 async def _certificates(node: NodeView, server: str) -> Sequence[Expiry] | None:

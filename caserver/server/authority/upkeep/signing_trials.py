@@ -77,8 +77,9 @@ class SigningTrials:
         """The latest result, with the other problems of the provider."""
         if self._log.state.active_root is None:
             return Ability((), "")
-        others = self._health.symptoms if self._log.leadership.is_leader else self._warnings
-        return Ability((*self._failure(), *others.present()), NOT_TRIED if self._is_due else self._latest.unchecked)
+        of_health = self._health.symptoms.present() if self._log.leadership.is_leader else ()
+        warnings = () if self._is_due else self._warnings.present()
+        return Ability((*self._failure(), *of_health, *warnings), NOT_TRIED if self._is_due else self._latest.unchecked)
 
     @property
     def _is_due(self) -> bool:

@@ -64,7 +64,11 @@ async def cross_sign(engine: PKIEngine, issuer_id: str, issuer_pem: str, templat
     target, issuer = load_certificate(template), load_certificate(issuer_pem)
     if csr_pem is not None and _same_ca(x509.load_pem_x509_csr(csr_pem.encode()), target):
         below = (certificates.path_length_limit(issuer_pem) or 0) - 1  # -1: no limit, which Vault refuses below one
-        pem = await engine.sign_ca(issuer_id, csr_pem, not_after=target.not_valid_after_utc, path_length=below)
+        try:
+            pem = await engine.sign_ca(issuer_id, csr_pem, not_after=target.not_valid_after_utc, path_length=below)
+        except ProviderRefused as exc:
+            remedy = "if the active root was deleted or revoked in Vault, add -force-without-cross-signing"
+            raise ProviderRefused(f"{exc.detail}\n{remedy}") from exc
         if _links(load_certificate(pem), issuer, target):
             return pem
     try:

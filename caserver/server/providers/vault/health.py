@@ -39,18 +39,18 @@ class HealthCheck:
     session: VaultSession
     clock: Clock
     root: PKIEngine
-    root_issuer_id: str
     chain: GivenChain
     intermediate: PKIEngine
     issuer_id: str
     intermediate_pem: str
     leaf_ttl: int
+    root_issuer_id: str = ""
     _token: TokenKeeper = field(init=False)
 
     def __post_init__(self) -> None:
         self._token = TokenKeeper(self.session, self.clock)
 
-    async def check(self, now: datetime, *, was_signed: bool) -> Health:
+    async def check(self, now: datetime, *, was_signed: bool = False) -> Health:
         """Run one check. If the latest leaf ``was_signed``, the intermediate needs no diagnosis."""
         warnings: list[Problem] = []
         file_problems = await reload_certificates(self.session)
@@ -127,7 +127,7 @@ class HealthCheck:
         active = describe(self.chain.root).id
         return "VaultRootChanged", (
             f"{problem or f'{self.root.path} has no default issuer'}, so the active root {active} can sign neither "
-            "intermediates nor other roots: restore the engine, or rotate to another RootPKIPath with "
+            "intermediates nor other roots: restore the engine, or rotate to a new default issuer or another RootPKIPath with "
             "ForceWithoutCrossSigning = true before the intermediate expires"
         )
 

@@ -114,7 +114,9 @@ class VaultProvider:
         paths = (self._root_engine.full_path, self._intermediate_engine.full_path)
         async with tokens.checked_token(self._session, paths):
             survey = await self._survey()
-            needed = self._permissions(survey, generate=survey.chain is None)
+            needed = self._permissions(
+                survey.intermediate, mount_root=survey.root.presence is Presence.FREE, generate=survey.chain is None
+            )
             await permissions.require(self._session, needed)
         chain = survey.chain
         pem = None if chain is None else chain.root
@@ -213,7 +215,7 @@ class VaultProvider:
 
     async def run_trial(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
         """Call ``sign``, unless the token has a limited number of uses."""
-        return await self._trials.sign(sign)
+        return await self._trials.sign(sign, self._renewal_permissions)
 
     async def check_credentials(self, now: datetime) -> TrialResult:
         """Ask Vault whether the token of this server may sign leaves."""
@@ -309,16 +311,18 @@ class VaultProvider:
             ]
         return None, []
 
-    def _permissions(self, survey: _Survey, *, generate: bool) -> list[permissions.Permission]:
+    async def _renewal_permissions(self) -> list[permissions.Permission]:
+        return self._permissions(await self._intermediate_engine.mount(), mount_root=False, generate=False)
+
+    def _permissions(self, mount: Mount, *, mount_root: bool, generate: bool) -> list[permissions.Permission]:
         lease, root, intermediate = self._session.lease, self._root_engine, self._intermediate_engine
-        mount = survey.intermediate
         is_own = mount.presence is Presence.FREE or mount.description == naming.engine_description(self._cluster_id)
         return [
             *permissions.for_token(self._session.endpoint.namespace, renewable=lease is not None and lease.renewable),
             *permissions.for_root(
                 root.namespace,
                 root.path,
-                mount=survey.root.presence is Presence.FREE,
+                mount=mount_root,
                 generate=generate,
             ),
             *permissions.for_intermediate(

@@ -19,6 +19,10 @@ from caserver.server.providers.vault.pki_engine import PKIEngine
 from caserver.server.providers.vault.session import Trial
 from caserver.server.providers.vault.tokens import TokenKeeper, require_accepted
 
+_QUESTIONS_END = 4.0  # seconds after the start of a trial, so that a slow answer cannot make the trial time out
+
+_Needs = Callable[[], Awaitable[list[permissions.Permission]]]
+
 
 class VaultTrials:
     """The trials for one issuer and its role."""
@@ -27,9 +31,11 @@ class VaultTrials:
         self._session = engine.session
         self._role_path = f"{engine.full_path}/roles/{role}"
         self._needed = permissions.for_leaves(engine.namespace, engine.path, issuer_id, role)
+        self._clock = clock
         self._token = TokenKeeper(engine.session, clock)
         self.was_signed = False  # the latest leaf, real or on trial
         self._was_refused = False  # a leaf, since the last signature
+        self._missing: list[permissions.Permission] = []  # for a renewal
         self._failure = ""  # of a trial with a limited token, which is not repeated
 
     def note_leaf(self, error: CaserverError | None) -> None:
@@ -41,15 +47,17 @@ class VaultTrials:
         elif isinstance(error, ProviderRefused):
             self._was_refused = True
 
-    async def sign(self, sign: Callable[[], Awaitable[None]]) -> TrialResult:
-        """Call ``sign``, and add the remedy to a refusal."""
+    async def sign(self, sign: Callable[[], Awaitable[None]], for_renewal: _Needs) -> TrialResult:
+        """Call ``sign``, and add the remedy to a refusal. After a signature, ask for the permissions ``for_renewal``."""
+        ends = self._clock.monotonic() + _QUESTIONS_END
         with self._session.trial() as trial:
             await self._session.require_unwrapped()
             if self._session.facts is None:
                 with suppress(ProviderRefused):  # only the signature decides
                     await require_accepted(self._session)
             if not self._session.has_use_limit or self._session.is_refused:
-                return TrialResult(await self._refusal(sign, trial))
+                failure = await self._refusal(sign, trial)
+                return TrialResult(failure) if failure else await self._check_renewal(for_renewal, trial, ends)
             if self._was_refused and not self._failure:
                 self._failure = await self._refusal(sign, trial)
         if self._failure:
@@ -70,6 +78,16 @@ class VaultTrials:
                 "replace both: run `caserver connect ca renew-intermediate`"
             )
         return ""
+
+    async def _check_renewal(self, needs: _Needs, trial: Trial, ends: float) -> TrialResult:
+        """Warn of missing permissions. A real renewal is no trial, because it creates a usable intermediate."""
+        with suppress(CaserverError, TimeoutError):  # the former result stays
+            async with self._clock.timeout(ends - self._clock.monotonic()):
+                self._missing = await permissions.find_missing(self._session, await needs())
+        trial.was_denied = bool(self._missing)  # so that further logins become rare
+        if not self._missing:
+            return TrialResult()
+        return TrialResult(warnings=(("VaultCannotRenew", permissions.missing_text(self._session, self._missing)),))
 
     async def check_credentials(self, now: datetime) -> TrialResult:
         """Ask Vault whether the token of this server may sign leaves, and keep that token alive."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from caserver.common.text.fields import Secret
-from caserver.errors import ProviderUnavailable
+from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.server.providers.ports import Health, Provider, SignedLeaf
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
@@ -173,12 +174,18 @@ async def test_another_default_root_is_no_mere_warning_if_the_active_root_is_gon
     provider = await bound(vault, configuration)
     root, _ = path_of(configuration)
     vault.server.ask("DELETE", f"{root}/root")
-    vault.server.ask("POST", f"{root}/root/generate/internal", {"common_name": "another", "key_type": "ec"})
+    vault.server.ask(
+        "POST", f"{root}/root/generate/internal", {"common_name": "another", "key_type": "ec", "ttl": "20000h"}
+    )
 
     health = await provider.check_health(now())
 
     assert (codes(health), health.warnings) == (["VaultRootChanged"], ())
-    assert "-without-cross-signing" in health.problems[0][1]
+    assert "-force-without-cross-signing" in health.problems[0][1]
+    new = await vault.provider(configuration).prepare(now=now(), epoch=2)
+    validity = {"not_before": now(), "not_after": now() + timedelta(days=1)}
+    with pytest.raises(ProviderRefused, match="add -force-without-cross-signing"):
+        await provider.cross_sign(new.root_pem, csr_pem=new.root_csr, serial=7, **validity)
 
 
 @pytest.mark.parametrize(("uses", "before_refusal"), [(0, []), (100, ["VaultIssuerMissing"])])

@@ -46,6 +46,10 @@ async def test_the_printed_line_repairs_a_policy_and_trials_store_nothing(vault,
         assert (await follower.reasons())["CannotSignAsLeader"].endswith(line)
         assert leader.server.authority.degraded == follower.server.authority.degraded == ()
         access.allow(READING + line)
+        ((code, reason),) = (await leader.reasons()).items()
+        assert (code, "sign-intermediate" in reason) == ("VaultCannotRenew", True)
+        access.allow("\n".join([READING, line, *reason.splitlines()[1:]]))
+        await leader.execute(RenewIntermediate())
         assert await leader.tried() == await follower.tried() == ABLE
         path = dict(leader.log.state.active_root.backend)["path"]
         assert vault.server.call("LIST", f"{path}/certs")[0] == 404
