@@ -90,6 +90,25 @@ async def test_the_route_starts_no_census_during_a_revocation(orders):
         assert b"ReceiptPage" in b"".join(answers)
 
 
+@pytest.mark.parametrize("is_held", [False, True])
+async def test_the_looks_of_a_waiting_leader_do_not_use_up_the_settle_time(is_held):
+    async with site_of(age=100) as site:
+        fleet = site.fleet
+        await fleet.agent("web-1")
+        await fleet.agent("web-2")
+        read(await fleet.ask({"host": "web-1"} | ({"hold": ""} if is_held else {})))
+        for _ in range(62):
+            await fleet.pass_time(1)
+        before = fleet.state.roots_index
+
+        read(await fleet.ask({"finish": "", "settle": "20s"}))
+
+        await fleet.pass_time(19)
+        assert fleet.state.roots_index == before
+        await fleet.pass_time(6)
+        assert fleet.state.roots_index != before
+
+
 async def test_a_rotation_during_a_census_causes_another_one():
     async with site_of(age=100, surveys=False) as site:
         rotated = asyncio.Event()

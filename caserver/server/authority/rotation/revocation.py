@@ -148,8 +148,8 @@ class Revocations:
                 seen = occasion_of(self._log.state)
                 await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
             else:
-                await self._recent_look()
-                await self._clock.sleep(_PAUSE_FAILED)
+                seen = (await self._recent_look()).occasion
+                await wait_at_most(self._clock, _PAUSE_FAILED, self._log.changed(_occasion, seen))
 
     async def look(self) -> bool:
         """Take the steps that the leader may take by itself now; return False if that has failed."""
@@ -182,14 +182,14 @@ class Revocations:
         state = self._log.state
         if not state.revocation:
             raise NotFound("this cluster has had no revocation")
-        report = (await (self._recent_look() if request.counts else self._own_look())).report
+        report = (await (self._recent_look() if request.counts else self._awaited_look())).report
         fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
         return replace(report, details=report.details and replace(report.details, fault=fault))
 
     def _kept_look(self) -> Look | None:
         return self._latest if self._latest and self._latest.occasion == occasion_of(self._log.state) else None
 
-    async def _own_look(self) -> Look:
+    async def _awaited_look(self) -> Look:
         """Return the look that ``run`` takes at the present step; Unavailable if that takes long."""
         if self._kept_look() is None and is_unfinished(self._log.state):
             self._looked.clear()
@@ -345,6 +345,8 @@ class Revocations:
         look = await self._observer.look(self._log.state, force=request.force, delivered=request.delivered or ())
         while look.occasion != occasion_of(self._log.state):
             look = await self._observer.look(self._log.state, force=request.force)
+        if self._guard.fault():
+            self._observer.restart_settle_time()
         if not (request.force or request.delivered):
             self._latest = look
             self._looked.set()

@@ -110,15 +110,22 @@ class Observer:
         state = self._log.state
         now = self._clock.monotonic()
         roots = [(root.id, root.active, root.intermediates) for root in state.roots]
-        # Nobody looks at the holders during a hold, so its end begins the timers again.
+        # The leader looks at the holders only rarely during a hold, so its end begins the timers again.
         if (step := (self._log.leadership.term, state.restored_index, roots, is_held(state))) != self._step_seen[0]:
             self._step_seen = step, now
             self._calm_since.clear()
         return now - self._step_seen[1]
 
+    def restart_settle_time(self) -> None:
+        """Forget since when no holder is awaited. With a wrong clock, a look may take live leaves for expired ones."""
+        self._calm_since.clear()
+
     def _calm_for(self, state: CAState, verdict: Verdict, *, force: bool) -> float:
-        """Return the seconds since a holder was last awaited. Neither a plan nor an outdated look starts that time."""
-        if occasion_of(state) != occasion_of(self._log.state):
+        """Return the seconds since a holder was last awaited.
+
+        Neither a plan nor an outdated look starts that time, nor the rare looks before the leader has a course.
+        """
+        if course_of(state) is None or occasion_of(state) != occasion_of(self._log.state):
             return 0.0
         now = self._clock.monotonic()
         ways = [is_forced for is_forced in (False, True) if not verdict.is_held_up(force=is_forced)]
