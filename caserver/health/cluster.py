@@ -210,7 +210,7 @@ def _hosts_out_of_contact(status: Any, *, has_presence: bool) -> Iterator[tuple[
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
         yield "HostsSilent", f"{status['Silent']} of {total} have not logged in for an hour"
     elif has_presence and (unknown := status.get("Unknown")) and not status["MissingSinceRestore"]:
-        yield "HostsAway", f"{unknown} of {total} may be away, or may still reconnect after a change of the servers"
+        yield "HostsAway", f"{unknown} of {total} may be away, or may still reconnect; look again in a minute"
 
 
 def _host_counts(status: Any) -> str:

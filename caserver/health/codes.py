@@ -307,7 +307,7 @@ CODES = READY_CODES | {
     ),
     "VaultCannotRenew": Code(
         "Vault signs leaves, but the leader's token lacks a permission for the next intermediate, rotation or token renewal.",
-        "add the permission that the reason names",
+        "add the permission that the reason names; if a login has got a further policy, then renew the intermediate",
         _WARNING,
     ),
     "VaultRotationUnfinished": Code(
@@ -419,7 +419,7 @@ CODES = READY_CODES | {
         _WARNING,
     ),
     "HostsAway": Code(
-        "Some hosts are out of contact.",
+        "Some hosts are out of contact. In the first minute after a restart or an election, they may still reconnect.",
         "start their workload agents, or delete the hosts that no longer exist; see caserver help host-problem",
         _WARNING,
     ),
@@ -478,14 +478,14 @@ def finding(
     return Check(name, text, remedy or row.remedy, fails_at, is_warning, code, max(0.0, lasted) < row.grace, subject)
 
 
-def replaced_by(code: str) -> str:
+def replaced_code(code: str) -> str:
     """Return the released code that this code replaces; empty if there is none."""
     return CODES.get(code, _UNKNOWN).replaces
 
 
 def most_exact(checks: Sequence[Check]) -> list[Check]:
     """Return the checks without the findings that another finding replaces."""
-    replaced = {replaced_by(check.code) for check in checks} - {""}
+    replaced = {replaced_code(check.code) for check in checks} - {""}
     return [check for check in checks if check.code not in replaced]
 
 

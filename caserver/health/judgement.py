@@ -17,6 +17,7 @@ Word = Literal["healthy", "warning", "unknown", "problem"]
 
 _REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
 _CONSEQUENCES = {REVOKING, "CleanupOwed"}  # they wait for the repair of other problems
+_OUTAGES = {"VaultUnavailable", "ProviderUnavailable"}
 _WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
 
 
@@ -72,7 +73,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
         *reported,
         *check_signing(facts, reported),
-        *(cluster.check_expiry(facts.forecast, facts.notices) if facts.forecast else ()),
+        *(_check_expiry(facts, reported) if facts.forecast else ()),
         *cluster.check_secret(facts.keyring),
         *cluster.check_names(facts.services),
         *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
@@ -86,6 +87,13 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *algorithms.check_bundle_form(facts.algorithms),
     ]
     return Judgement(checks, _unread(facts), bool(facts.settings.get("DevMode")))
+
+
+def _check_expiry(facts: Facts, reported: Sequence[Check]) -> list[Check]:
+    """While an outage of the provider is pending, so is a renewal that has become due."""
+    is_outage = any(check.is_pending and check.code in _OUTAGES for check in reported)
+    checks = cluster.check_expiry(facts.forecast, facts.notices)
+    return [check._replace(is_pending=is_outage) if check.code == "RenewalFails" else check for check in checks]
 
 
 def _check_holders(facts: Facts) -> list[Check]:

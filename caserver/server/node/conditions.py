@@ -9,7 +9,7 @@ from typing import NamedTuple
 from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
-from caserver.health.codes import READY_CODES, finding, has_grace, replaced_by
+from caserver.health.codes import READY_CODES, finding, has_grace, replaced_code
 from caserver.health.facts import NOT_TRIED, Condition, Fault
 from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
@@ -92,7 +92,7 @@ class Conditions:
         for fault in self._of_trials(names_methods=False):
             severity = finding(fault.code, "", "", lasted=fault.lasted).severity
             is_lasting = severity is Severity.FAILURE and fault.code not in READY_CODES
-            if is_lasting or (replaced_by(fault.code) and not has_conditions):
+            if is_lasting or (replaced_code(fault.code) and not has_conditions):
                 yield fault.code, fault.reason
 
     async def _answer(self, _caller: Caller, request: ReadCondition) -> ConditionRead:

@@ -375,3 +375,14 @@ async def test_only_the_third_look_ends_a_grace_and_never_that_of_a_fault_with_a
         await site.world.clock.advance(GRACE)
 
     assert seen == ["pending", "pending", last]
+
+
+async def test_a_renewal_that_is_due_during_a_short_outage_is_pending():
+    async with site_of() as site:
+        now = site.world.clock.now().timestamp()
+        site.provider.health = Health(2.0, (("VaultUnavailable", "down"),), now + 3600, token_renews_at=now)
+        assert await site.of_command("doctor -wait=0s") == {"VaultUnavailable": "pending", "RenewalFails": "pending"}
+
+        await site.world.clock.advance(GRACE)
+
+        assert await site.agreed() == {"VaultUnavailable": "failure", "RenewalFails": "failure"}

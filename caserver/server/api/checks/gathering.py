@@ -120,7 +120,7 @@ class Gathering:
         if node.log.state.cleanups:
             facts.cleanups = _plain(Cleanups.from_attributes(await self._ask_leader(ReadCleanups())))["Cleanups"]
         if is_unfinished(node.log.state):
-            with suppress(CaserverError):  # as below cluster level 5; the finding then lacks only its exact remedy
+            with suppress(CaserverError):  # as below cluster level 5; the finding remains, without step and blockers
                 report = await self._ask_leader(ReadRevocation(counts=False))
                 revocation = _plain(RevocationStatus.of(report, node.log.state))
                 facts.revocation = revocation if revocation["RootIDs"] else {}
