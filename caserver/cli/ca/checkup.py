@@ -82,7 +82,8 @@ class Checkup:
 
     def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
         """Return the checks, and keep the facts as attributes; for programs written against release 0.4.0."""
-        self._count_holders()
+        if not with_key_exchange:  # otherwise ``judge`` does it
+            self._count_holders()
         judgement = self.judge(tries=with_key_exchange)
         names = "health", "forecast", "upgrade", "settings", "hosts", "holders"
         vars(self).update({name: getattr(self.facts, name) for name in names}, unread=dict(judgement.unread))

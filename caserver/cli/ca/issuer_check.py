@@ -2,19 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from caserver.cli.api import API
-from caserver.cli.flags import CommandFailed
+from caserver.cli.ca.older_facts import issuer_warnings
 from caserver.health import cluster
 from caserver.pki.checks import Check
-
-
-def issuer_warnings(api: API) -> list[str]:
-    """Return the warnings; none if the server cannot show the issuer."""
-    with suppress(CommandFailed):
-        return list(api.get("", "/v1/connect/ca/jwt-issuer", stale="").get("Warnings", ()))
-    return []
 
 
 def check_issuer(api: API) -> list[Check]:

@@ -10,7 +10,6 @@ from typing import Any
 
 from caserver.cli.api import API
 from caserver.cli.ca.holders import status_of
-from caserver.cli.ca.issuer_check import issuer_warnings
 from caserver.cli.ca.notices import health_document
 from caserver.cli.flags import CommandFailed
 from caserver.cli.upgrade import NoLevels, read_upgrade
@@ -49,6 +48,11 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
         facts.chains = Check("chains", found["Result"], found["Remedy"], fails_at, found["IsWarning"])
     if with_key_exchange or has_unusual_root(facts.bundle["Roots"]):
         facts.algorithms = _optional(api, ALGORITHMS, stale="")
+
+
+def issuer_warnings(api: API) -> list[str]:
+    """Return the warnings about the issuer of JWT-SVIDs; none if the server cannot show it."""
+    return list(_optional(api, "/v1/connect/ca/jwt-issuer", stale="").get("Warnings", ()))
 
 
 def _add_hosts(api: API, facts: Facts) -> None:

@@ -82,8 +82,7 @@ _SHOWN_MAX = 64  # characters of an unknown name
 # Seconds between two looks of the leader. They grow with the time that a step has taken, and with the cost of a census.
 _PAUSE_MIN = 0.25
 _PAUSE_BLOCKED = 4.0
-_PAUSE_FAILED = 10.0
-_PAUSE_IDLE = 10.0  # while only a caller can continue the revocation
+_PAUSE_IDLE = 10.0  # after a failed step, and while only a caller can continue the revocation
 _PAUSE_SHARE = 0.04
 _LOOK_WAIT = 3.0  # seconds that a reader waits for the first look at a step
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
@@ -141,15 +140,12 @@ class Revocations:
         self._latest = None
         while True:
             await self._log.changed(_is_watched, False)
-            if not _needs_no_caller(self._log.state, self._log.leadership):
-                seen = (await self._recent_look()).occasion
-                await wait_at_most(self._clock, _PAUSE_IDLE, self._log.changed(_occasion, seen))
-            elif await self.look():
+            if _needs_no_caller(self._log.state, self._log.leadership) and await self.look():
                 seen = occasion_of(self._log.state)
                 await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
             else:
                 seen = (await self._recent_look()).occasion
-                await wait_at_most(self._clock, _PAUSE_FAILED, self._log.changed(_occasion, seen))
+                await wait_at_most(self._clock, _PAUSE_IDLE, self._log.changed(_occasion, seen))
 
     async def look(self) -> bool:
         """Take the steps that the leader may take by itself now; return False if that has failed."""

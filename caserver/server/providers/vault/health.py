@@ -102,7 +102,7 @@ class HealthCheck:
         return [("VaultRootChanged", reason)], [("VaultRotationUnfinished", reason)] if is_kept else []
 
     def _other_default(self, *, is_kept: bool) -> str:
-        """``is_kept``: the issuer in use can still sign intermediates, and cross-sign its successor."""
+        """Return cause and remedy. ``is_kept``: the issuer in use still exists, with its key."""
         default = f"the default issuer of {self.root.path}"
         active = f"the active root {describe(self.chain.root).id}"
         rotate = f"`caserver connect ca rotate{'' if is_kept else ' -force-without-cross-signing'}`"
