@@ -87,6 +87,7 @@ TESTS = {
     "caserver/common/*": "cluster/edge* cluster/saved_files* fault/descriptors*",
     "caserver/__*__.py caserver/*/__init__.py caserver/errors.py caserver/former.py": _RELEASES,
     "caserver/docs/*": "cluster/manual* cluster/guides* cluster/tutorial* cluster/runbooks* e2e/production*",
+    "README.md": "cluster/tutorial*",
     "caserver/docs/runbooks/* deploy/monitoring/*": "fault/drill* contract/project/monitoring*",
     "deploy/examples/*": "e2e/production* e2e/examples* e2e/python_examples* e2e/partner_examples*",
     "deploy/* configs/* scripts/*": "contract/project",

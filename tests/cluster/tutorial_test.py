@@ -1,4 +1,4 @@
-"""The tutorial, typed in one shell. The transcript in the README is a part of it."""
+"""The README, the tutorial and the guide for the HTTP API, each typed in one shell."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ AFTER = {
     "caserver workload -service=api": "until [ -e web/cert.pem -a -e api/cert.pem ]; do sleep 0.1; done",
     "openssl s_server": "until (exec 3<>/dev/tcp/localhost/8443); do sleep 0.1; done",
     "kill ": "wait",
-    "for n in 1 2 3": "for n in 1 2 3; do until (exec 3<>/dev/tcp/127.0.0.$n/8501); do sleep 0.1; done; done",
+    "bao server": "until curl -fs 127.0.0.1:8200/v1/sys/health; do sleep 0.1; done",
+    "for n in 1 2 3; do\n": "for n in 1 2 3; do until (exec 3<>/dev/tcp/127.0.0.$n/8501); do sleep 0.1; done; done",
     "caserver doctor": "until caserver status; do :; done",
 }
 NEXT = "== next command =="
@@ -38,6 +39,8 @@ def typed(commands, directory):
         script += "".join(f"{{ {wait}; }} &> /dev/null\n" for start, wait in AFTER.items() if command.startswith(start))
     environ = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "TMPDIR": str(directory),
+        "BAO_DEV_LISTEN_ADDRESS": f"{network}1:8200",
         "CASERVER_CLIENT_ADDR": f"{network}1",
         "CONSUL_HTTP_ADDR": f"{network}1:8500",  # admin.env replaces it
     }
@@ -69,10 +72,33 @@ def test_the_tutorial_and_the_readme_show_what_the_commands_print(tmp_path):
         # On a terminal, ls writes one line. Any server can lead.
         compare(command, " ".join(printed.split()) if command == "ls web" else printed, varying=r"leader|follower")
     last = {command: printed for command, (printed, _) in zip(commands, results, strict=True)}
-    for command in README:
+    for command in steps("../../README.md#rotate-and-revoke"):
         compare(command, last.get(command, ""))
     all_compared("guides/getting-started.md")
-    all_compared("../../README.md")
+    all_compared("../../README.md#rotate-and-revoke")
+
+
+def type_and_compare(link, directory):
+    commands = steps(link)
+    for command, (printed, code) in zip(commands, typed(commands, directory), strict=True):
+        assert code == 0, f"{command}\n{printed}"
+        compare(command, printed)
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="needs Debian's package curl")
+def test_the_readme_starts_three_servers_gets_a_leaf_from_each_and_moves_to_vault(tmp_path):
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+
+    type_and_compare("../../README.md#three-servers-one-file", tmp_path)
+
+    all_compared("../../README.md#three-servers-one-file")
+
+
+@pytest.mark.skipif(not all(map(shutil.which, ("curl", "jq"))), reason="needs Debian's packages curl and jq")
+def test_curl_takes_the_ca_through_an_own_root_to_vault(tmp_path):
+    type_and_compare("guides/http-api.md", tmp_path)
+
+    all_compared("guides/http-api.md")
 
 
 def test_the_readme_begins_with_scripts_that_exist():

@@ -119,7 +119,7 @@ def test_a_change_selects_its_slow_tests(file, needed, spared):
 
 
 def test_a_deleted_test_selects_nothing():
-    assert changed.slow_tests(["tests/e2e/gone_test.py", "README.md"]) == []
+    assert changed.slow_tests(["tests/e2e/gone_test.py", ".gitignore"]) == []
 
 
 @pytest.mark.slow
