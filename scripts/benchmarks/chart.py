@@ -129,6 +129,7 @@ def draw(report: Report, works: Mapping[str, str]) -> str:
     for number, (title, rows) in enumerate(panels):
         parts += panel(*corner(number), title, rows)
     about = f"{report.date[:10]}, {report.cores} cores, medians over {report.rounds} x {report.seconds} s."
+    about += " Signing limit off."
     if "Consul" in report.versions:
         about += " caserver and Consul: three servers each."
     return page("Requests per second, by number of connections", len(panels), parts, about)
