@@ -59,7 +59,7 @@ COMMANDS = (
         description="Convert a data directory of the first release to the present format. Stop all servers, run this command on each one, then start "
         "all of them. It keeps the former files, and can be repeated after an interruption.\n\n"
         "The former files are not authenticated, so the command trusts their content. Do not run it on a server that already ran a later "
-        "release, unless you went back yourself. `caserver help releases` has all steps.",
+        "release, unless you went back yourself. `caserver help releases` says where all steps are.",
         example="caserver migrate -config-dir=/etc/caserver/conf.d",
         flags=options(*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS, format_flag("text", "json")),
         run=_migrate,

@@ -69,7 +69,7 @@ DEGRADED = _gauge(
 FINDINGS = _gauge(
     "caserver.findings",
     "The number of findings of the whole cluster, as `status` and `doctor` show them. The severity is warning, pending or "
-    "failure, and the last label names the alert for the code. Below cluster level 5, followers do not report it.",
+    "failure, and the last label names the alert for the code.",
     "code",
     "severity",
     "alert",

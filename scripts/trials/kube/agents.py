@@ -100,7 +100,7 @@ def upgrade(node: Node) -> None:
 
     type_all(node, commands(f"{GUIDE}#start-the-servers")[:1])  # the name of the image
     servers.roll_out(node)
-    type_section(node, "reference/releases.md#kubernetes-files-of-020")
+    type_section(node, "../../deploy/older-releases.md#kubernetes-files-of-020")
     type_section(node, "guides/upgrading.md#upgrade")
     servers.require_restricted(node, "caserver")
 

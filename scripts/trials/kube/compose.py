@@ -50,7 +50,7 @@ def run(node: Node) -> None:
     _type_for_compose(node, f"{CHANGES}#add-remove-and-replace-servers")  # the lost volume
     # A deployment of the first release lacks this file.
     node.run("rm deploy/secrets/https-ca.pem")
-    _type_for_compose(node, "reference/releases.md#containers-of-late-010")
+    _type_for_compose(node, "../../deploy/older-releases.md#containers-of-late-010")
     peers = "run --rm admin operator raft list-peers"
     wait("all servers vote again", lambda: _compose(node, peers).count("true") == len(_WITH_SETTINGS) - 1)
     _await_answer(node)

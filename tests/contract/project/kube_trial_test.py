@@ -47,7 +47,7 @@ def test_every_section_that_the_trial_names_has_commands():
     sources = "".join(each.read_text() for each in HERE.glob("*.py"))
     for name, path in (("GUIDE", guide.GUIDE), ("CHANGES", guide.CHANGES), ("_GUIDE", "guides/containers.md")):
         sources = sources.replace(f"{{{name}}}", path)
-    links = set(re.findall(r'"([\w/-]+\.md#[\w-]+)"', sources)) - {f"{guide.GUIDE}#what-you-need"}
+    links = set(re.findall(r'"([\w./-]+\.md#[\w-]+)"', sources)) - {f"{guide.GUIDE}#what-you-need"}
 
     assert len(links) > 15
     assert [each for each in links if not guide.commands(each)] == []

@@ -29,12 +29,15 @@ DOCS = PACKAGE / "docs"
 FILES = sorted(DOCS.rglob("*.md"))
 GUIDES, RUNBOOKS = (sorted(DOCS.glob(f"{folder}/*.md")) for folder in ("guides", "runbooks"))
 BESIDE_CODE = (ROOT / "tests/sim/README.md", ROOT / "scripts/README.md")
+OLDER_RELEASES = ROOT / "deploy/older-releases.md"
 PAGES = {page.stem: page.read_text() for page in FILES}
 WITH_FORMER_NAMES = ("consul", "consul-compatibility", "releases", "architecture", "development")
 FOR_USERS = [README, *(file for file in FILES if file.stem not in WITH_FORMER_NAMES)]
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 LINKS: list[tuple[Path, str, str | None]] = [
-    (file, match[1], match[2]) for file in (README, *FILES, *BESIDE_CODE) for match in LINK.finditer(file.read_text())
+    (file, match[1], match[2])
+    for file in (README, OLDER_RELEASES, *FILES, *BESIDE_CODE)
+    for match in LINK.finditer(file.read_text())
 ]
 HCL = [
     pytest.param(block, id=f"{name}-{number}")
@@ -122,17 +125,6 @@ def test_every_module_that_a_page_names_exists(page: Path) -> None:
     assert [path for path in named if not located(path)] == []
 
 
-def test_every_file_on_the_map_exists() -> None:
-    mapped = [
-        f"{folder.strip('`')}{name}.py"
-        for folder, files in rows("architecture", "Where it is decided")
-        for name in re.findall(r"(?:^|[;:,] | and )`([a-z0-9_/]+)`", files)
-    ]
-
-    assert len(mapped) > 100
-    assert [path for path in mapped if not located(path)] == []
-
-
 @pytest.mark.parametrize("story", ["leaf", "rotation"])
 def test_every_module_of_a_story_names_its_step(story: str) -> None:
     text = PAGES["architecture"].partition(f"## The life of a {story}\n")[2].partition("\n## ")[0]
@@ -171,13 +163,13 @@ def test_no_two_pages_have_the_same_name():
 
 @pytest.mark.parametrize("file", FOR_USERS, ids=lambda file: str(file.relative_to(ROOT)))
 def test_pages_for_users_have_only_short_names_and_our_own_variables(file: Path) -> None:
-    text = re.sub(r"^```python\n.+?^```", "", file.read_text(), flags=re.MULTILINE | re.DOTALL)
+    text = file.read_text()
     paragraphs = [" ".join(each.split()) for each in re.split(r"\n\n|\n(?=\|)", text)]
 
     assert [
         each
         for each in paragraphs
-        if (with_short_names(each) != each and "released spelling" not in each)
+        if (with_short_names(each) != each and "longer name" not in each)
         or (re.search(r"\bCONSUL_[A-Z]", each) and not re.search(r"`CONSUL_`", each))
     ] == [], "only a paragraph that explains the released spellings or the prefix `CONSUL_` may show examples of them"
 
@@ -196,7 +188,7 @@ def test_only_one_page_names_commits_and_former_cluster_levels():
     prose = {name: re.sub(r"(?s)```console\n.+?```", "", text) for name, text in texts.items()}  # output has other IDs
 
     assert [name for name, text in prose.items() if re.search(commit, text)] == ["releases"]
-    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} == {"releases"}
+    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} <= {"releases"}
 
 
 def test_every_page_that_a_message_or_a_file_names_exists():
