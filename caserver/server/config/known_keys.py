@@ -100,7 +100,11 @@ CLUSTER_SETTINGS = (
         "The directory into which this server writes [automatic backups](snapshots.md#automatic-backups).",
         otherwise="no automatic backups",
     ),
-    Setting("snapshot.interval", "The time between two automatic backups. The minimum is `1s`.", default=3600.0),
+    Setting(
+        "snapshot.interval",
+        "The time between two automatic backups while nothing changes. The minimum is `1s`.",
+        default=3600.0,
+    ),
     Setting("snapshot.retain", "How many of its automatic backups this server keeps, from 1 to 10000.", default=48),
     *LOG_SETTINGS,
 )
