@@ -59,6 +59,14 @@ def labelled(rows: Iterable[tuple[str, object]], *, indent: str = "") -> str:
     return "".join(f"{indent}{name + ':':<14}{value}\n" for name, value in rows)
 
 
+def _write(acl: ACL, failure: str, document: Document, *path: str) -> Document:
+    """Store an auth method or a binding rule, and print the warnings of the server."""
+    written: Document = acl.call(failure, "PUT", *path, document=document, query={"check": ""})
+    for warning in written.pop("Warnings", ()):
+        complain(f"Warning: {warning}")
+    return written
+
+
 def _indexes(document: Document, *, meta: bool) -> list[tuple[str, object]]:
     return [(f"{each} Index", document.get(f"{each}Index", 0)) for each in ("Create", "Modify")] if meta else []
 
@@ -107,9 +115,7 @@ def _create_method(acl: ACL) -> None:
 def _write_method(acl: ACL, failure: str, document: Document, *path: str) -> None:
     from caserver.pki.jws import USABLE_KEYS, unusable_keys  # noqa: PLC0415 - loads the certificate library
 
-    method = acl.call(failure, "PUT", "auth-method", *path, document=document, query={"check": ""})
-    for warning in method.pop("Warnings", ()):
-        complain(f"Warning: {warning}")
+    method = _write(acl, failure, document, "auth-method", *path)
     config = method.get("Config") or {}
     if "config" in acl.parsed.given and not config.get("BoundIssuer"):
         complain("Warning: without BoundIssuer, only JWTs that name no issuer can log in")
@@ -187,7 +193,7 @@ def _rule_document(acl: ACL, rule: Document) -> Document:
 
 def _create_rule(acl: ACL) -> None:
     _required(acl.parsed, "method", "bind-name")
-    rule = acl.call("Failed to create new binding rule", "PUT", "binding-rule", document=_rule_document(acl, {}))
+    rule = _write(acl, "Failed to create new binding rule", _rule_document(acl, {}), "binding-rule")
     acl.show(rule, _rule_text)
 
 
@@ -202,7 +208,7 @@ def _update_rule(acl: ACL) -> None:
         _required(acl.parsed, "bind-name")
         known = {"AuthMethod": known["AuthMethod"]}
     failure = f'Error updating binding rule "{rule_id}"'
-    acl.show(acl.call(failure, "PUT", "binding-rule", rule_id, document=_rule_document(acl, known)), _rule_text)
+    acl.show(_write(acl, failure, _rule_document(acl, known), "binding-rule", rule_id), _rule_text)
 
 
 def _delete_rule(acl: ACL) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import READY_CODES, finding
-from caserver.health.facts import Condition, ManagementToken
+from caserver.health.facts import Condition, LoginRisk, ManagementToken
 from caserver.pki.checks import Check, Severity, check_service_names
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
@@ -135,6 +135,12 @@ def check_issuer(warnings: Iterable[str]) -> list[Check]:
     """Return the ``Warnings`` of ``/v1/connect/ca/jwt-issuer`` as findings."""
     parts = (warning.partition("; ") for warning in warnings)
     return [finding("JWTIssuerLost", "JWT issuer", problem, remedy) for problem, _, remedy in parts]
+
+
+def check_logins(risks: Iterable[LoginRisk]) -> list[Check]:
+    """Warn of each binding rule and auth method that is unsafe with its issuer."""
+    unnamed = "a binding rule or an auth method is unsafe; `caserver doctor` with acl:read names it"
+    return [finding(risk.code, "logins", risk.problem or unnamed, risk.remedy, subject=risk.subject) for risk in risks]
 
 
 def check_inherited_tokens(tokens: Sequence[ManagementToken]) -> list[Check]:

@@ -325,6 +325,16 @@ CODES = READY_CODES | {
         _REPAIR_KEY_SET,
         _WARNING,
     ),
+    "BindingRuleOpen": Code(
+        "Other customers of a [shared issuer](access-control.md#shared-issuers) can match a binding rule, and get its leaves.",
+        "name your organization or project in the selector; see caserver help logins",
+        _WARNING,
+    ),
+    "MachineClaimShared": Code(
+        "Several runs or machines can share the `MachineClaim` of an auth method, so the first to join locks out the others.",
+        "remove MachineClaim and use logins, or set it to a claim that names one machine",
+        _WARNING,
+    ),
     "LeaderUnreachable": Code(
         "This server knows the leader, but its requests to the leader fail. So its clients get no new leaves.",
         "check that this server reaches the forward port of the leader, and read the logs of both",

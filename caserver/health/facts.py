@@ -43,6 +43,20 @@ class ManagementToken(NamedTuple):
     is_initial: bool
 
 
+class LoginRisk(NamedTuple):
+    """A binding rule or an auth method that is unsafe with its issuer."""
+
+    code: str
+    subject: str = ""  # ID of the rule, or name of the method; like the texts, empty for a caller without acl:read
+    problem: str = ""
+    remedy: str = ""
+
+    @property
+    def text(self) -> str:
+        """The problem with its remedy."""
+        return f"{self.problem}; {self.remedy}"
+
+
 @dataclass
 class Facts:
     """One look at a cluster. Members of the type ``Any`` have the form of the released routes, so older servers can supply them.
@@ -72,6 +86,7 @@ class Facts:
     chains: Check | None = None  # the result of an older server, which saves loading the certificate library
     services: Sequence[str] = ()  # with live leaves
     issuer_warnings: Sequence[str] = ()
+    login_risks: Sequence[LoginRisk] = ()
     tokens: Sequence[ManagementToken] = ()  # only after a restore
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first
     silent: Sequence[str] = ()  # servers that seem healthy, but have not told their condition

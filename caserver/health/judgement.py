@@ -79,6 +79,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
         *cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL),
         *cluster.check_inherited_tokens(facts.tokens),
+        *cluster.check_logins(facts.login_risks),
         *cluster.check_issuer(facts.issuer_warnings),
         *cluster.check_cleanups(facts.cleanups, facts.health.get("Degraded", ())),
         *_check_holders(facts),

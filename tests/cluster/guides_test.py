@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from tests.testkit.builders import jwts
+from tests.testkit.builders import cloud_jwts, jwts
 from tests.testkit.manual import all_compared, blocks, compare, steps
 from tests.testkit.processes.cluster import agent_command, dies_with_us, wait_for
 from tests.testkit.processes.installed import Terminal
@@ -100,7 +100,7 @@ def test_a_token_gets_only_its_service_until_it_is_deleted(site):
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs Debian's package jq")
-def test_a_pod_logs_in_until_the_auth_method_is_deleted(site):
+def test_a_pod_and_a_ci_job_log_in_until_the_auth_method_is_deleted(site):
     account = {"kubernetes.io": {"namespace": "shop", "serviceaccount": {"name": "web"}}}
     for name, text in {
         "jwks": json.dumps({"keys": [jwts.jwk("rsa-2048", "1")]}),
@@ -120,7 +120,31 @@ def test_a_pod_logs_in_until_the_auth_method_is_deleted(site):
 
     site.type(str(check[-1]), fails=True)
     site.type("rm web.token")
+    log_in_from_ci(site, str(check[0]).replace("kubernetes", "github"))
     all_compared("guides/logins.md")
+
+
+def log_in_from_ci(site, login):
+    """The test's key replaces the URL of GitHub's keys before a server sees the file."""
+    write_file, *create = steps("guides/logins.md#log-in-from-ci")
+    site.type(write_file)
+    file = site.home / "github.json"
+    config = json.loads(file.read_text())
+    assert config.pop("JWKSURL") == f"{cloud_jwts.GITHUB}/.well-known/jwks"
+    file.write_text(json.dumps(config | {"JWKS": {"keys": [jwts.jwk("rsa-2048", "1")]}}))
+    assert "Warning" not in site.type(*create)
+
+    own = cloud_jwts.github()
+    others = (
+        cloud_jwts.github("other"),
+        cloud_jwts.github(ref="refs/heads/test"),
+        own | {"event_name": "pull_request_target"},
+    )
+    for claims in (*others, own):
+        (site.home / "jwt").write_text(cloud_jwts.signed(claims, time.time()))
+        site.type(login, fails=claims is not own)
+    site.type("caserver cert -token-file=web.token -cert-out=deploy.crt -key-out=deploy.key deploy")
+    site.type("caserver auth-methods delete github", "rm web.token")
 
 
 def test_prometheus_gets_a_token_for_metrics_and_the_ca_of_https(site):

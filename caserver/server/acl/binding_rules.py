@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
-from caserver.server.acl.selector import VALUE, Values, parse_selector, requires_one_of
+from caserver.server.acl.selector import VALUE, Values, parse_selector
 from caserver.server.state.stored.login import BindingRule, JWTConfig
 
 SERVICE_NAME = re.compile(r"[a-z0-9]([a-z0-9\-_]{0,254}[a-z0-9])?")
@@ -43,11 +43,6 @@ def _faults(rule: BindingRule, config: JWTConfig) -> Iterator[str]:
         return
     for name in missing[:_NAMES_MAX]:
         yield f'{_INVALID_SELECTOR}: no claim is mapped to "{name}"; {_known(names)}'
-
-
-def requires_claim(rule: BindingRule, names: Iterable[str]) -> bool:
-    """Return whether a valid rule matches only JWTs in which one of these mapped claims has a value that the rule gives."""
-    return requires_one_of(rule.selector, {f"{VALUE}{name}" for name in names})
 
 
 def tests_presence(rule: BindingRule) -> bool:

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
+
+from caserver.server.acl.outlines import outline_of_text, outlines_of_pattern
 
 SELECTOR_MAX = 1024  # characters
 NESTING_MAX = 30  # brackets and `not`
@@ -58,9 +60,12 @@ def parse_selector(text: str) -> Selector:
     return Selector(condition=parser.whole(), names=frozenset(parser.names), tests_presence=parser.tests_presence)
 
 
-def requires_one_of(text: str, names: Collection[str]) -> bool:
-    """Return whether a valid selector is false unless one of these claims, such as ``value.project``, equals a given text."""
-    return bool(text.strip()) and _ForStranger(text, names).whole()(Values({}, {})) is False
+def requires_own_value(text: str, is_own: Callable[[str, str], bool]) -> bool:
+    """Return whether a valid selector is false unless some claim has a value that no stranger can get.
+
+    ``is_own`` says that of a name, such as ``value.project``, and the outline of its values.
+    """
+    return bool(text.strip()) and _ForStranger(text, is_own).whole()(Values({}, {})) is False
 
 
 class _Word(NamedTuple):
@@ -133,17 +138,23 @@ class _Parser:
 
     def _test(self, name: str) -> _Condition:
         if self._accept("=="):
-            return _text(name, self._operand().__eq__)
+            return self._equality(name, self._operand())
         if self._accept("!="):
-            return _text(name, self._operand().__ne__)
+            return _opposite(self._equality(name, self._operand()))
         if self._accept("is", "empty"):
             return _is_empty(name)
         if self._accept("is", "not", "empty"):
             return _opposite(_is_empty(name))
         wrap = _opposite if self._accept("not") else _same
         if self._accept("matches"):
-            return wrap(_text(name, _pattern(self._operand())))
+            return wrap(self._match(name, self._operand()))
         raise ValueError(f'"{name}" needs ==, !=, contains, matches or "is empty" after it')
+
+    def _equality(self, name: str, text: str) -> _Condition:
+        return _text(name, text.__eq__)
+
+    def _match(self, name: str, pattern: str) -> _Condition:
+        return _text(name, _pattern(pattern))
 
     def _operand(self) -> str:
         """Read a value or a name: ``value.sub`` and ``value["sub"]`` are the same."""
@@ -169,18 +180,25 @@ class _Parser:
 
 
 class _ForStranger(_Parser):
-    """Reads a selector for a JWT in which the claims ``names`` equal no given text. All other tests may go either way."""
+    """Reads a selector for a stranger's JWT: a test for own values is false, and all other tests may go either way."""
 
-    def __init__(self, text: str, names: Collection[str]) -> None:
+    def __init__(self, text: str, is_own: Callable[[str, str], bool]) -> None:
         super().__init__(text)
-        self._foreign = names
+        self._is_own = is_own
 
     def _membership(self, whole: str, part: str) -> _Condition:
+        if whole.startswith(LIST):
+            return self._equality(whole, part)
         return lambda _: None  # a stranger can choose a name that contains the given one
 
-    def _test(self, name: str) -> _Condition:
-        result = {"==": False, "!=": True}.get(self._words[0].text) if name in self._foreign else None
-        super()._test(name)
+    def _equality(self, name: str, text: str) -> _Condition:
+        return self._fits(name, [outline_of_text(text)])
+
+    def _match(self, name: str, pattern: str) -> _Condition:
+        return self._fits(name, outlines_of_pattern(pattern))
+
+    def _fits(self, name: str, outlines: Iterable[str]) -> _Condition:
+        result = False if all(self._is_own(name, outline) for outline in outlines) else None
         return lambda _: result
 
 

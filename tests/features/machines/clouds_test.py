@@ -12,7 +12,7 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from caserver.common.programs import read_command
-from caserver.server.acl.selector import Values, parse_selector, requires_one_of
+from caserver.server.acl.selector import Values, parse_selector, requires_own_value
 from tests.contract.acl_world import guarded, put
 from tests.contract.revoking import read
 from tests.features.hosts.api_test import hosts
@@ -150,7 +150,7 @@ async def test_a_claim_that_machines_of_a_cloud_share_is_refused_with_the_right_
 
     assert answer.status == 400
     assert f'MachineClaim "{claim}" does not name one machine' in answer.text
-    assert f"use {config_of(cloud)['MachineClaim']}" in answer.text
+    assert f"use {'a join string' if cloud == 'azure' else config_of(cloud)['MachineClaim']}" in answer.text
 
 
 @pytest.mark.parametrize(
@@ -240,6 +240,9 @@ def test_a_selector_that_passes_matches_no_stranger():
     )
     strangers = [Values({"p": p} | n, {}) for p in ("ab", "b") for n in ({}, {"n": "a"}, {"n": "b"})]
 
+    def is_own(name, outline):
+        return name == "value.p" and "*" not in outline
+
     def selector(depth):
         if not depth or chance.random() < 0.2:
             return chance.choice(tests)
@@ -247,7 +250,7 @@ def test_a_selector_that_passes_matches_no_stranger():
             f"{chance.choice(('', 'not '))}({selector(depth - 1)} {chance.choice(('and', 'or'))} {selector(depth - 1)})"
         )
 
-    passed = [each for each in (selector(3) for _ in range(400)) if requires_one_of(each, {"value.p"})]
+    passed = [each for each in (selector(3) for _ in range(400)) if requires_own_value(each, is_own)]
 
     assert len(passed) > 20
     assert [each for each in passed if any(map(parse_selector(each).matches, strangers))] == []

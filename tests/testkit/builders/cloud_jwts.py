@@ -11,6 +11,7 @@ from tests.testkit.builders import jwts
 EXAMPLES = Path(__file__).parents[3] / "deploy" / "examples" / "machines"
 AWS = "https://ISSUER_ID.tokens.sts.global.api.aws"
 GOOGLE = "https://accounts.google.com"
+GITHUB = "https://token.actions.githubusercontent.com"
 AZURE = "https://sts.windows.net/TENANT_ID/"
 AZURE_GROUP = "/subscriptions/SUBSCRIPTION_ID/resourcegroups/shop"
 
@@ -68,4 +69,21 @@ def azure(resource):
         "oid": identity,
         "tid": "TENANT_ID",
         "xms_mirid": resource,
+    }
+
+
+def github(owner="acme", run="1", ref="refs/heads/main"):
+    return {
+        "iss": GITHUB,
+        "aud": "caserver",
+        "sub": f"repo:{owner}/shop:ref:{ref}",
+        "repository": f"{owner}/shop",
+        "repository_id": "123456789" if owner == "acme" else "1234567890",
+        "repository_owner": owner,
+        "ref": ref,
+        "ref_type": "branch",
+        "event_name": "push",
+        "run_id": run,
+        "run_attempt": "1",
+        "workflow_ref": f"{owner}/shop/.github/workflows/deploy.yml@{ref}",
     }

@@ -1,7 +1,4 @@
-"""Checks of auth methods with a MachineClaim, and of their binding rules. Pure functions.
-
-Methods without that member get only a warning, because earlier releases accepted their rules.
-"""
+"""Checks of auth methods with a MachineClaim, and of their binding rules. Pure functions."""
 
 from __future__ import annotations
 
@@ -9,8 +6,8 @@ from collections.abc import Iterable, Iterator
 
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
-from caserver.server.acl.binding_rules import requires_claim
-from caserver.server.acl.machines.clouds import cloud_of
+from caserver.server.acl.issuers.risks import open_rules
+from caserver.server.acl.issuers.table import cloud_issuer, cloud_of
 from caserver.server.acl.machines.principals import usual_form
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 
@@ -30,17 +27,16 @@ def check_machine_claim(config: JWTConfig) -> None:
 
 
 def _faults(config: JWTConfig, given: str) -> Iterator[str]:
-    cloud, claim, field = (
-        cloud_of(config.bound_issuer),
-        usual_form(given),
-        f'MachineClaim "{printable(given[:_CLAIM_MAX])}"',
-    )
+    issuer = cloud_issuer(config.bound_issuer)
+    cloud = cloud_of(config.bound_issuer)
+    claim = usual_form(given)
+    field = f'MachineClaim "{printable(given[:_CLAIM_MAX])}"'
     if not config.bound_issuer:
         yield "MachineClaim needs BoundIssuer, because the servers know a machine by its issuer and this claim"
     if len(claim) > _CLAIM_MAX or claim != claim.strip():
         yield f"{field} is not valid; give the name or path of a claim, with up to {_CLAIM_MAX} characters and no spaces around it"
-    elif cloud and claim not in cloud.machine_claims:
-        yield f"{field} does not name one machine of {cloud.name}; use {' or '.join(cloud.machine_claims)}"
+    elif issuer and cloud and issuer.machine_claims and claim not in issuer.machine_claims:
+        yield f"{field} does not name one machine of {issuer.name}; use {cloud.other_way or issuer.machine_claims[0]}"
     elif claim in _SHARED or claim.startswith(_SHARED_BELOW):
         yield f"{field} has the same value on many machines; use a claim that names one machine"
     elif claim in _CHANGING:
@@ -72,17 +68,13 @@ def shared_jwts(method: AuthMethod, methods: Iterable[AuthMethod]) -> str:
     )
 
 
-def open_door(rule: BindingRule, config: JWTConfig) -> str:
-    """Return how a valid rule admits every customer of a cloud, with the remedy; empty if it does not."""
-    cloud = cloud_of(config.bound_issuer)
-    if cloud is None or not cloud.customer_claims:
-        return ""
-    names = sorted(name for path, name in config.claim_mappings.items() if usual_form(path) in cloud.customer_claims)
-    if requires_claim(rule, names):
-        return ""
-    remedy = (
-        f"compare one of these claims with ==, in every alternative of the selector: {', '.join(f'value.{each}' for each in names)}"
-        if names
-        else f"add {cloud.customer_claims[0]} to ClaimMappings of the auth method, and compare it with == in the selector"
-    )
-    return f"the rule admits every customer of {cloud.name}, because all customers get their JWTs from one issuer; {remedy}"
+def check_machine_rule(rule: BindingRule, method: AuthMethod) -> None:
+    """Raise InvalidRequest if a valid rule lets the machines of every customer of a cloud join."""
+    issuer = cloud_issuer(method.config.bound_issuer)
+    if not (method.config.machine_claim and issuer and issuer.customer_claims):
+        return
+    if risk := next(open_rules(method, [rule]), None):
+        raise InvalidRequest(
+            f"Invalid Binding Rule: the rule admits every customer of {issuer.name}, because all customers get their JWTs "
+            f"from one issuer; {risk.remedy}"
+        )

@@ -10,7 +10,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
 from caserver.server.acl.auth_methods import VALUE_MAX, claim_text, text_of
-from caserver.server.acl.machines.clouds import cloud_of
+from caserver.server.acl.issuers.table import cloud_issuer, cloud_of
 from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal, parts_of
 
 SUBJECT_MAX = 256  # characters of `sub` that are stored
@@ -54,14 +54,15 @@ def principal_of(claims: Mapping[str, object], config: JWTConfig) -> Principal:
 
 def named_principal(config: JWTConfig, value: str) -> Principal:
     """Return the machine or subject that an operator names; InvalidRequest if no JWT of the auth method can have the value."""
-    claim, cloud = usual_form(config.machine_claim or SUBJECT_CLAIM), cloud_of(config.bound_issuer)
+    claim = usual_form(config.machine_claim or SUBJECT_CLAIM)
+    issuer = cloud_issuer(config.bound_issuer)
     if not 0 < len(value) <= VALUE_MAX or value != value.strip():
         raise InvalidRequest(
             f"give the whole value of the claim {printable(claim)}: 1 to {VALUE_MAX} characters, without spaces around it"
         )
     found = _principal(config.bound_issuer, claim, value)
-    if config.machine_claim and cloud and not cloud.machine.fullmatch(found.value):
-        raise InvalidRequest(f'"{printable(value)}" names no machine of {cloud.name}; give {cloud.example}')
+    if config.machine_claim and issuer and issuer.cloud and not issuer.cloud.machine.fullmatch(found.value):
+        raise InvalidRequest(f'"{printable(value)}" names no machine of {issuer.name}; give {issuer.cloud.example}')
     return found
 
 

@@ -13,7 +13,8 @@ from msgspec import json
 from caserver.common.environment import epoch_seconds
 from caserver.errors import CaserverError, Unavailable
 from caserver.health.algorithms import has_unusual_root
-from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, ManagementToken
+from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, LoginRisk, ManagementToken
+from caserver.server.acl.issuers.risks import risks_of
 from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant
@@ -71,6 +72,7 @@ class Gathering:
         self._note_silent(silent)
         await self._read_state()
         self._read_tokens()
+        self._read_logins()
         with self._part(REPORTS):
             await self._read_holders()
         facts.now = instant(epoch_seconds(self._node.clock))
@@ -186,6 +188,12 @@ class Gathering:
                 for accessor_id, token in node.log.state.acl.tokens.items()
                 if MANAGEMENT_ID in token.policies and not token.is_expired(node.gate.now())
             )
+
+    def _read_logins(self) -> None:
+        acl = self._node.log.state.acl
+        methods = (method for _, method in sorted(acl.auth_methods.items()))
+        risks = [risk for method in methods for risk in risks_of(method, acl.rules_of(method.name))]
+        self._facts.login_risks = risks if self._may(ACL_READ) else sorted({LoginRisk(risk.code) for risk in risks})
 
     async def _answer_of(self, handler: Handler) -> Any:
         """Return the answer of a route that needs only the state of this server."""

@@ -16,7 +16,7 @@ from caserver.server.api.documents.ca import UUID, Count, Document, Duration, de
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 
 LIFETIME = 3600  # seconds; of tokens without MaxTokenTTL, and of join tokens without TTL
-_READ_ONLY = ("CreateIndex", "ModifyIndex")
+_READ_ONLY = ("CreateIndex", "ModifyIndex", "Warnings")
 _DISCOVERY = (
     "Invalid Auth Method: OIDCDiscoveryURL is not supported; set JWKSURL to the `jwks_uri` in the document at "
     "URL/.well-known/openid-configuration, and BoundIssuer to its `issuer`"
@@ -83,7 +83,7 @@ class BindingRuleChange(Document, frozen=True):
     bind_name: Annotated[str, Meta(description="Name of the service; may contain ${value.NAME}.")] = ""
 
 
-class BindingRuleAnswer(Document, frozen=True):
+class BindingRuleAnswer(Document, frozen=True, omit_defaults=True):
     """Binding rule."""
 
     id: UUID
@@ -94,6 +94,7 @@ class BindingRuleAnswer(Document, frozen=True):
     bind_name: str
     create_index: Count
     modify_index: Count
+    warnings: Annotated[tuple[str, ...], Meta(description="After a write with the parameter check.")] = ()
 
     @classmethod
     def of(cls, rule: BindingRule) -> BindingRuleAnswer:
@@ -130,7 +131,7 @@ class JoinRequest(Document, frozen=True):
 def decode_auth_method(body: str) -> tuple[AuthMethod, str]:
     """Decode the body of an auth method, and return its type, too; InvalidRequest."""
     heading = "Bad request: AuthMethod decoding failed: "
-    given = decode(body, AuthMethodChange, heading, ignored=(*_READ_ONLY, "Warnings"), unsupported=_UNSUPPORTED)
+    given = decode(body, AuthMethodChange, heading, ignored=_READ_ONLY, unsupported=_UNSUPPORTED)
     texts, lists = (  # in the order of a Go map
         dict(sorted(each.items())) for each in (given.config.claim_mappings, given.config.list_claim_mappings)
     )

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidRequest
+from caserver.server.acl.issuers.risks import open_rules, risks_of
 from caserver.server.acl.machines.checks import shared_jwts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import decode
@@ -120,6 +121,7 @@ def _warnings(node: NodeView, request: PutAuthMethod, answer: AuthMethodWritten)
         yield f"JWKSURL was not checked, because that needs cluster level {KEY_CHECK_LEVEL}; try a login"
     if overlap := shared_jwts(answer.method, node.log.state.acl.auth_methods.values()):
         yield overlap
+    yield from (risk.text for risk in risks_of(answer.method, node.log.state.acl.rules_of(answer.method.name)))
 
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:
@@ -177,6 +179,9 @@ def _rule_id(call: Call) -> str:
 
 
 async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule | UpdateBindingRule) -> Reply:
+    is_checked = call.options.flag("check")
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.rule.modify_index)
-    return json_reply(node, call, BindingRuleAnswer.of(answer.rule))
+    method = node.log.state.acl.auth_method(answer.rule.auth_method)
+    warnings = tuple(risk.text for risk in open_rules(method, [answer.rule])) if is_checked and method else ()
+    return json_reply(node, call, replace(BindingRuleAnswer.of(answer.rule), warnings=warnings))

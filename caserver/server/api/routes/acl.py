@@ -74,6 +74,11 @@ def _put_method(template: str) -> Route:
     return replace(route, parameters=(check,))
 
 
+def _put_rule(template: str, handler: Handler, request: type[CreateBindingRule | UpdateBindingRule]) -> Route:
+    check = Parameter("check", "Adds Warnings to the answer if the rule admits other customers of the issuer.", Present)
+    return replace(_put(template, handler, request, BindingRuleChange, BindingRuleAnswer), parameters=(check,))
+
+
 def _delete(template: str, handler: Handler, request: type[Request[Removed]]) -> Route:
     """Return the route that sends ``request`` to the leader, and answers true."""
     return _route("DELETE", template, handler, needs(request), bool)
@@ -124,9 +129,9 @@ _WHILE_ENABLED = (
         tuple[BindingRuleAnswer, ...],
         Parameter("authmethod", "Only rules of this auth method."),
     ),
-    _put("/v1/acl/binding-rule", login.create_binding_rule, CreateBindingRule, BindingRuleChange, BindingRuleAnswer),
+    _put_rule("/v1/acl/binding-rule", login.create_binding_rule, CreateBindingRule),
     _get("/v1/acl/binding-rule/{id}", login.get_binding_rule, ACL_READ, BindingRuleAnswer),
-    _put("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule, BindingRuleChange, BindingRuleAnswer),
+    _put_rule("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule),
     _delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule),
     Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest),
     _put("/v1/acl/join-token", hosts.create_join_token, CreateJoinToken, JoinTokenRequest, HostAnswer),

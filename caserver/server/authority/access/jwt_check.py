@@ -12,6 +12,7 @@ from caserver.pki.jws import ALGORITHMS, NotVerified, key_id, unverified, verifi
 from caserver.server.acl.auth_methods import check_claims, static_keys, values_of
 from caserver.server.acl.binding_rules import services_of
 from caserver.server.acl.gate import DENIED, Gate, refused_login
+from caserver.server.acl.issuers.risks import shared_claim
 from caserver.server.acl.machines.principals import Explained, principal_of, require_unbarred
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySetFault, KeySets
@@ -38,8 +39,10 @@ class Bearer(NamedTuple):
         """
         require_unbarred(self.claims, bars_of(state))
         if self.method.config.machine_claim and (host := state.acl.host_of(self.principal)):
+            risk = shared_claim(self.method)
+            other_cause = f"But {risk.text}. " if risk else ""
             raise Explained(
-                f"this machine has joined as the host {host_title(host)}, and only the key of that host counts. "
+                f"this machine has joined as the host {host_title(host)}, and only the key of that host counts. {other_cause}"
                 f"If the machine has lost that key, run: caserver hosts delete -rejoin {host.name or host.id}"
             )
         found = services_of(state.acl.rules_of(self.method.name), values_of(self.claims, self.method.config))

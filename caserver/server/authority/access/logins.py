@@ -25,7 +25,8 @@ from caserver.server.acl.auth_methods import (
 )
 from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, tests_presence
 from caserver.server.acl.gate import DENIED, Gate, TokenHasher
-from caserver.server.acl.machines.checks import check_machine_claim, open_door
+from caserver.server.acl.issuers.risks import open_rules
+from caserver.server.acl.machines.checks import check_machine_claim, check_machine_rule
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.access.jwt_check import JWTCheck
@@ -55,7 +56,7 @@ from caserver.server.state.stored.commands import (
     SetBindingRule,
     SetToken,
 )
-from caserver.server.state.stored.login import SUBJECT_CLAIM, AuthMethod, BindingRule, JWTConfig
+from caserver.server.state.stored.login import SUBJECT_CLAIM, AuthMethod, BindingRule
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.levels import require_level
 
@@ -112,7 +113,7 @@ class Logins:
             require_level(state, self._log.leadership, LOGINS_LEVEL, "an auth method without BoundIssuer")
         for rule in state.acl.rules_of(method.name):
             try:
-                _check_rule(rule, method.config)
+                _check_rule(rule, method)
             except InvalidRequest as exc:
                 raise InvalidRequest(f"binding rule {rule.id} would not work any more; change it first: {exc}") from exc
         return SetAuthMethod(caller.request_id, self._writes.now, method, 0 if known is None else known.modify_index)
@@ -142,7 +143,7 @@ class Logins:
         if method is None:
             raise InvalidRequest(f'cannot find auth method with name "{rule.auth_method}"')
         check_description(rule.description)
-        _check_rule(rule, method.config)
+        _check_rule(rule, method)
         if tests_presence(rule):
             require_level(state, self._log.leadership, LOGINS_LEVEL, "a selector with `in value` or `in list`")
         if has_ambiguous_name(rule):
@@ -194,12 +195,11 @@ class Logins:
         return DeleteToken(caller.request_id, self._writes.now, token.accessor_id)
 
 
-def _check_rule(rule: BindingRule, config: JWTConfig) -> None:
-    check_rule(rule, config)
-    if (fault := open_door(rule, config)) and config.machine_claim:
-        raise InvalidRequest(f"Invalid Binding Rule: {fault}")
-    if fault:
-        _log.warning("a binding rule admits strangers", rule=rule.id, problem=fault)
+def _check_rule(rule: BindingRule, method: AuthMethod) -> None:
+    check_rule(rule, method.config)
+    check_machine_rule(rule, method)
+    for risk in open_rules(method, [rule]):
+        _log.warning("a binding rule admits strangers", rule=rule.id, problem=risk.text)
 
 
 def _check_type(given: str, known: AuthMethod | None) -> None:
