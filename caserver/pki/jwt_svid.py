@@ -58,10 +58,12 @@ def validated(
         raise jws.NotVerified("there is no bundle for the trust domain of its subject")
     jws.verified(token, (jws.key_of_der(each.der, each.id) for each in keys[domain]), allowed=_ALGORITHMS)
     expires, begins, audiences = claims.get("exp"), claims.get("nbf", 0.0), claims.get("aud")
-    if not isinstance(expires, int | float) or not isinstance(begins, int | float):
+    if not isinstance(expires, int | float):
         raise jws.NotVerified("it has no valid time of expiry")
+    if not isinstance(begins, int | float):
+        raise jws.NotVerified("its nbf is not a number")
     if not begins - LEEWAY <= now < expires + LEEWAY:
         raise jws.NotVerified("it is not valid yet" if now < begins else "it has expired")
     if audience not in (audiences if isinstance(audiences, list) else [audiences]):
-        raise jws.NotVerified("it is for another audience")
+        raise jws.NotVerified("it is for another audience" if audiences else "it has no aud")
     return subject, claims

@@ -15,7 +15,7 @@ import msgspec
 
 from caserver.common.text import forms
 from caserver.common.text.pem import NO_PEM, has_certificate, without_keys
-from caserver.common.text.quoting import first_few
+from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
 from caserver.pki.certificates import certificates_fault
 from caserver.pki.jws import ALGORITHMS, NotVerified, VerifyingKey, keys_of_pem, keys_of_set, public_set
@@ -27,6 +27,7 @@ KEYS_MAX = 10  # PEM keys of one method; every one may be tried for a forged JWT
 VALUE_MAX = 1000  # characters of a claim that rules can read
 _INTEGER_MAX = 2**63
 _CLOCK_SKEW, _MISSING_TIME = 60.0, 150.0  # seconds
+_SECONDS_MAX = 1e11  # a later time is probably in milliseconds
 _INVALID = "Invalid Auth Method: "
 JWT = "jwt"
 ONLY_JWT = (
@@ -149,33 +150,63 @@ def is_safe_url(url: str) -> bool:
 def check_claims(claims: Mapping[str, object], config: JWTConfig, now: float) -> None:
     """Raise NotVerified unless the JWT was issued for this method and is valid at ``now``."""
     _check_issuer(claims.get("iss", ""), config.bound_issuer)
-    audience = claims.get("aud")
-    audiences = audience if isinstance(audience, list) else [audience]
-    if not any(each in config.bound_audiences for each in audiences):
-        raise NotVerified("none of its audiences is in BoundAudiences")
-    issued, begins, ends = (_time(claims, name) for name in ("iat", "nbf", "exp"))
-    if ends is None:
-        if issued is None and begins is None:
-            raise NotVerified("it has no times")
-        ends = max(issued or 0.0, begins or 0.0) + _leeway(config.expiration_leeway, _MISSING_TIME)
-    if begins is None:
-        begins = ends - _leeway(config.not_before_leeway, _MISSING_TIME) if issued is None else issued
+    _check_audience(claims.get("aud"), config.bound_audiences)
+    _check_times(claims, config, now)
+
+
+def _check_audience(given: object, bound: tuple[str, ...]) -> None:
+    audiences = given if isinstance(given, list) else [given]
+    if any(audience in bound for audience in audiences):
+        return
+    if given in (None, "", []):
+        raise NotVerified("it has no aud; request the JWT with an audience from BoundAudiences")
+    if not all(isinstance(audience, str) for audience in audiences):
+        raise NotVerified("its aud is neither a text nor a list of texts")
+    raise NotVerified("none of its audiences is in BoundAudiences")
+
+
+def _check_times(claims: Mapping[str, object], config: JWTConfig, now: float) -> None:
+    starts = {name: time for name in ("iat", "nbf") if (time := _time(claims, name)) is not None}
+    latest = max(starts, key=starts.__getitem__, default="")
+    ends = _time(claims, "exp")
     skew = _leeway(config.clock_skew_leeway, _CLOCK_SKEW)
-    if now > ends + skew:
-        raise NotVerified("it has expired")
-    if now < max(begins, issued or 0.0) - skew:
-        raise NotVerified("it is not valid yet; are the clocks right?")
+    if ends is None:
+        if not latest:
+            raise NotVerified("it has no times: neither exp, iat nor nbf; let the issuer add exp and iat")
+        life = _leeway(config.expiration_leeway, _MISSING_TIME)
+        if now > max(starts[latest], 0.0) + life + skew:
+            raise NotVerified(
+                f"it has no exp, so it counted for only {life:.0f} s after its {latest}; "
+                "give it a lifetime, such as ttl in Nomad, or raise ExpirationLeeway"
+            )
+    elif now > ends + skew:
+        is_reversed = latest and ends < starts[latest]
+        raise NotVerified(f"its exp is before its {latest}; correct the issuer" if is_reversed else "it has expired")
+    elif not latest and now < ends - (life := _leeway(config.not_before_leeway, _MISSING_TIME)) - skew:
+        raise NotVerified(
+            f"it has neither iat nor nbf, so it counts for only {life:.0f} s before its exp; "
+            "let the issuer add iat, or raise NotBeforeLeeway"
+        )
+    if latest and now < starts[latest] - skew:
+        hint = (
+            "times must be in seconds, not in milliseconds"
+            if starts[latest] > _SECONDS_MAX
+            else "are the clocks right?"
+        )
+        raise NotVerified(f"it is not valid yet: its {latest} is {starts[latest] - now:.0f} s ahead; {hint}")
 
 
 def _check_issuer(issuer: object, bound: str) -> None:
     """Unlike in Consul, an empty ``bound`` is no wildcard: the tenants of a provider may share its keys."""
     if issuer == bound:
         return
+    if not isinstance(issuer, str):
+        raise NotVerified("its iss is not a text")
     if not bound:
         raise NotVerified("it has an issuer, but the auth method has none; set BoundIssuer to the `iss` of the JWT")
     if issuer == "":
         raise NotVerified("it has no issuer; remove BoundIssuer, or configure one, such as oidc_issuer in Nomad")
-    raise NotVerified("it has another issuer than BoundIssuer")
+    raise NotVerified(f'it has another issuer than BoundIssuer: "{printable(issuer[:VALUE_MAX])}"')
 
 
 def _time(claims: Mapping[str, object], name: str) -> float | None:
@@ -184,7 +215,10 @@ def _time(claims: Mapping[str, object], name: str) -> float | None:
         return None
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise NotVerified(f"its {name} is not a number")
-    return float(value)
+    try:
+        return float(value)
+    except OverflowError:
+        raise NotVerified(f"its {name} is too large for a time") from None
 
 
 def _leeway(nanoseconds: int, default: float) -> float:

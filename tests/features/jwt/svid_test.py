@@ -80,7 +80,8 @@ def test_a_valid_token_has_id_and_claims(claims):
         ({"exp": NOW - LEEWAY}, "expired"),
         ({"nbf": NOW + LEEWAY + 1}, "not valid yet"),
         ({"aud": "db2"}, "another audience"),
-        ({"aud": None}, "another audience"),
+        ({"aud": None}, "it has no aud"),
+        ({"nbf": "1"}, "its nbf is not a number"),
     ],
     ids=str,
 )

@@ -138,3 +138,28 @@ def test_a_claim_is_a_short_text_or_a_whole_number():
     for value in ("x" * (VALUE_MAX + 1), 2**63, 1.5, {}):
         with pytest.raises(NotVerified, match="neither a short text nor a whole number"):
             values_of({"a~1": value}, config)
+
+
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        ({"exp": None}, "it has no exp, so it counted for only 150 s"),
+        ({"exp": None, "iat": None}, "neither exp, iat nor nbf"),
+        ({"iat": None}, "neither iat nor nbf, so it counts for only 150 s before its exp"),
+        ({"exp": 1500}, "it has expired"),
+        ({"exp": 300}, "its exp is before its iat"),
+        ({"exp": "9000"}, "its exp is not a number"),
+        ({"exp": 10**400}, "its exp is too large"),
+        ({"nbf": 3000}, "its nbf is 1000 s ahead; are the clocks right"),
+        ({"nbf": 1000, "iat": 3000}, "its iat is 1000 s ahead"),
+        ({"iat": 1_800_000_000_000, "exp": 1_800_000_300_000}, "its iat .* not in milliseconds"),
+        ({"aud": None}, "it has no aud"),
+        ({"aud": []}, "it has no aud"),
+        ({"aud": {"ca": 1}}, "its aud is neither a text nor a list of texts"),
+        ({"iss": ["issuer"]}, "its iss is not a text"),
+        ({"iss": "issuer/"}, 'another issuer than BoundIssuer: "issuer/"'),
+    ],
+)
+def test_a_refusal_names_the_claim_that_is_the_cause(changes, said):
+    with pytest.raises(NotVerified, match=said):
+        check_claims({"iss": "issuer", "aud": "ca", "iat": 1000, "exp": 9000} | changes, VALID, 2000)
