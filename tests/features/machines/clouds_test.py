@@ -1,4 +1,4 @@
-"""The shipped auth methods and the rules of the guide, with JWTs in the forms of AWS, Google Cloud and Azure.
+"""The shipped auth methods and the rules of the guide, and the released settings for Azure.
 
 The JWTs are made here, and the URL of the cloud's keys is replaced by the test's key, so no cloud is asked.
 """
@@ -34,7 +34,9 @@ async def world():
 
 
 def selector_of(cloud):
-    return dict(zip(("aws", "google", "azure"), re.findall(r"-selector='(.+?)'", page(GUIDE)), strict=True))[cloud]
+    if cloud == "azure":
+        return f'value.resource matches "(?i)^{AZURE_GROUP}/"'
+    return dict(zip(("aws", "google"), re.findall(r"-selector='(.+?)'", page(GUIDE)), strict=True))[cloud]
 
 
 async def create(world, cloud, **changes):
@@ -117,6 +119,12 @@ async def test_a_jwt_without_the_machine_learns_the_remedy_of_its_cloud(world):
     await admit(world, "google")
 
     assert "with format=full" in (await attempt(world, google() | {"google": None})).text
+
+
+async def test_an_azure_machine_without_its_claim_is_sent_to_a_join_string(world):
+    await admit(world, "azure")
+
+    assert "use a join string" in (await attempt(world, azure(None))).text
 
 
 async def test_a_user_assigned_identity_of_azure_names_its_machine_in_another_claim(world):
@@ -264,4 +272,4 @@ def test_the_commands_of_the_guide_need_no_shell(tmp_path, monkeypatch):
 
     commands = [read_command(each, pytest.fail) for each in re.findall(r"-jwt-command='(.+?)'", page(GUIDE))]
 
-    assert [each[-1].rpartition("=")[2] for each in commands] == ["ES384", "full", "api://APP_ID"]
+    assert [each[-1].rpartition("=")[2] for each in commands] == ["ES384", "full"]

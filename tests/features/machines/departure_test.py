@@ -10,7 +10,7 @@ from tests.contract.acl_world import MASTER, at, get, put
 from tests.contract.revoking import fleet_of, read
 from tests.features.hosts.api_test import JOIN, hosts
 from tests.features.logins.api_test import post
-from tests.features.machines.rig import join, joined, jwt_of, log_in, prove, restore, save, set_up
+from tests.features.machines.rig import delete, join, joined, jwt_of, log_in, prove, restore, save, set_up
 
 LEAVE = "/v1/acl/leave"
 
@@ -69,6 +69,17 @@ async def test_a_copy_of_the_key_cannot_end_the_wait_for_the_original(fleet):
     answer = await post(world, LEAVE, token=token)
 
     assert (answer.status, "several machines" in answer.text, (await original.renew()).status) == (409, True, 200)
+
+
+async def test_after_a_shutdown_a_new_key_needs_the_consent_of_an_operator(fleet):
+    """Stolen credentials of a cloud outlast the shutdown, so even a later JWT may be a thief's."""
+    world = fleet.world
+    await shut_down(fleet, (await machine(fleet, "vm-1"))[1])
+    await world.clock.advance(1)
+
+    assert "caserver hosts delete -rejoin cloud-vm-1" in (await join(world, jwt_of(world))).text
+    read(await delete(world, f"host/{(await hosts(world))[0]['ID']}?rejoin"))
+    read(await join(world, jwt_of(world)))
 
 
 async def test_a_machine_that_starts_again_is_a_holder_again(fleet):

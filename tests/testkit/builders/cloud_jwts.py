@@ -1,4 +1,4 @@
-"""JWTs in the documented forms of AWS, Google Cloud and Azure, for the auth methods in ``deploy/examples/machines``.
+"""JWTs in the documented forms of platforms, for the guides and the auth methods in ``deploy/examples/machines``.
 
 They use words such as ISSUER_ID as those files do, so that the tests read the files unchanged. A key of the tests signs them.
 """
@@ -14,12 +14,21 @@ GOOGLE = "https://accounts.google.com"
 GITHUB = "https://token.actions.githubusercontent.com"
 AZURE = "https://sts.windows.net/TENANT_ID/"
 AZURE_GROUP = "/subscriptions/SUBSCRIPTION_ID/resourcegroups/shop"
+# Release 0.4.0 shipped these settings, so they stay accepted. Azure itself omits xms_mirid for this audience.
+RELEASED_AZURE = {
+    "BoundIssuer": AZURE,
+    "BoundAudiences": ["api://APP_ID"],
+    "MachineClaim": "xms_mirid",
+    "ClaimMappings": {"xms_mirid": "resource"},
+}
 
 
 def config_of(cloud):
     """Return the example for a cloud, with the test's key in place of the URL of the cloud's keys."""
-    config = json.loads((EXAMPLES / f"{cloud}.json").read_text())
-    del config["JWKSURL"]
+    config = RELEASED_AZURE
+    if cloud != "azure":
+        config = json.loads((EXAMPLES / f"{cloud}.json").read_text())
+        del config["JWKSURL"]
     return config | {"JWKS": {"keys": [jwts.jwk("rsa-2048", "1"), jwts.jwk("ec-384", "2")]}}
 
 
