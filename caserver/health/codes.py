@@ -78,14 +78,14 @@ READY_CODES = {
     ),
     "SecretNotSealed": Code(
         "This server has the setting `cluster_secret_seal`, but a plain secret is in its settings or in its `data_dir`. "
-        "From cluster level 4 on, `doctor` also names a server that lacks the setting while another has it. Both are warnings.",
+        "`doctor` also names a server that lacks the setting while another has it. Both are warnings.",
         "add cluster_secret_seal there, run caserver secret seal, and delete a file cluster_secret in its data_dir; or remove "
         "the setting on all servers",
         _WARNING,
     ),
     "RevocationUnfinished": Code(
-        "A [revocation](roots.md#revocation) has begun, but the old roots are still trusted. So the stolen leaves "
-        "still work. From cluster level 5 on, the leader finishes it, and `status` shows what it waits for.",
+        "A [revocation](roots.md#revocation) has not withdrawn the old roots yet, or holders have not confirmed "
+        "the withdrawal. So stolen leaves may still work. The leader finishes it, and `status` shows what it waits for.",
         "run the command in the reason, unless it is still running",
     ),
     "RootDistrusted": Code(
@@ -173,14 +173,14 @@ READY_CODES = {
     "PartnerBundleStale": Code(
         "The cluster's copy of the roots of a [partner](partners.md) may be outdated or incomplete. Usually, the "
         "leader has been unable to fetch these roots for 15 seconds. The reason names any other cause, such as a "
-        "bundle from a file that expires within 30 days. In the advice, the way means the network connection.",
-        "repair the way from the leader to the partner, or follow the reason; the last bundle stays",
+        "bundle from a file that expires within 30 days.",
+        "repair the network connection from the leader to the partner, or follow the reason; the last bundle stays",
         alert="PartnerOutOfStep",
     ),
     "PartnerBehind": Code(
         "For a minute, a partner has not confirmed a change of this cluster: a new root, a withdrawn root, or a new "
-        "JWT key. In the advice, the way means the network connection.",
-        "repair the way from the partner's leader to these servers; its own doctor has the reason",
+        "JWT key.",
+        "repair the network connection from the partner's leader to these servers; its own doctor has the reason",
         alert="PartnerOutOfStep",
     ),
     "TokensNearLimit": Code(

@@ -141,7 +141,7 @@ def _with_details(document: RevocationStatus, details: Details) -> RevocationSta
 
 
 async def revoke(node: NodeView, call: Call) -> Reply:
-    """Begin or continue a revocation, which replaces the root so that stolen leaves stop working.
+    """Begin or continue a revocation, which replaces the root. Revoking a host or token also needs ``acl:write``.
 
     Begin with ``?host=``, ``?accessor-id=``, ``?service=`` or ``?all``. Without them, the request continues the latest
     revocation. With ``?finish``, the leader takes all further steps; watch them at ``/v1/connect/ca/revocation``.
