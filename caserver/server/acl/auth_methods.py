@@ -200,10 +200,10 @@ def _check_issuer(issuer: object, bound: str) -> None:
     """Unlike in Consul, an empty ``bound`` is no wildcard: the tenants of a provider may share its keys."""
     if issuer == bound:
         return
-    if not isinstance(issuer, str):
-        raise NotVerified("its iss is not a text")
     if not bound:
         raise NotVerified("it has an issuer, but the auth method has none; set BoundIssuer to the `iss` of the JWT")
+    if not isinstance(issuer, str):
+        raise NotVerified("its iss is not a text")
     if issuer == "":
         raise NotVerified("it has no issuer; remove BoundIssuer, or configure one, such as oidc_issuer in Nomad")
     raise NotVerified(f'it has another issuer than BoundIssuer: "{printable(issuer[:VALUE_MAX])}"')
@@ -243,6 +243,18 @@ def _found(claims: Mapping[str, object], mappings: Mapping[str, str]) -> Iterato
             value = _member(value, part)
         if value is not None:
             yield path, name, value
+
+
+def usual_form(path: str) -> str:
+    """Return the one spelling of a claim that the state uses. Otherwise a bar on "sub" would not match "/sub"."""
+    return claim_path(parts_of(path))
+
+
+def claim_path(parts: list[str]) -> str:
+    """Return the usual form of the claim that these names lead to."""
+    if len(parts) == 1 and not parts[0].startswith("/"):
+        return parts[0]
+    return "".join("/" + part.replace("~", "~0").replace("/", "~1") for part in parts)
 
 
 def claim_text(claims: Mapping[str, object], path: str) -> str:

@@ -11,8 +11,8 @@ from functools import lru_cache
 
 from caserver.common.text.quoting import printable
 from caserver.health.facts import LoginRisk
+from caserver.server.acl.auth_methods import usual_form
 from caserver.server.acl.issuers.table import ISSUERS, Issuer, issuer_of
-from caserver.server.acl.machines.principals import usual_form
 from caserver.server.acl.selector import LIST, VALUE, requires_own_value
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 

@@ -36,7 +36,7 @@ class Cloud(Struct, frozen=True, kw_only=True):
 
 
 class Issuer(Struct, frozen=True, kw_only=True):
-    """The JWTs of one platform. All claims are in the form of ``principals.usual_form``."""
+    """The JWTs of one platform. All claims are in the form of ``auth_methods.usual_form``."""
 
     name: str
     url: str  # pattern of `iss`

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
+from caserver.server.acl.auth_methods import usual_form
 from caserver.server.acl.issuers.risks import open_rules
 from caserver.server.acl.issuers.table import cloud_issuer, cloud_of
-from caserver.server.acl.machines.principals import usual_form
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 
 _CLAIM_MAX = 256  # characters

@@ -9,9 +9,9 @@ from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidRequest
 from caserver.pki.jws import NotVerified
-from caserver.server.acl.auth_methods import VALUE_MAX, claim_text, text_of
+from caserver.server.acl.auth_methods import VALUE_MAX, claim_path, claim_text, text_of, usual_form
 from caserver.server.acl.issuers.table import cloud_issuer, cloud_of
-from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal, parts_of
+from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, JWTConfig, Principal
 
 SUBJECT_MAX = 256  # characters of `sub` that are stored
 _SERVICE_ACCOUNT = "system:serviceaccount:"  # begins the subject that all pods of a Kubernetes service account share
@@ -19,17 +19,6 @@ _SERVICE_ACCOUNT = "system:serviceaccount:"  # begins the subject that all pods 
 
 class Explained(NotVerified):
     """A refusal whose reason the caller learns, because the reason concerns only the caller's own verified JWT."""
-
-
-def usual_form(path: str) -> str:
-    """Return the one spelling of a claim that the state uses. Otherwise a bar on "sub" would not match "/sub"."""
-    return _path(parts_of(path))
-
-
-def _path(parts: list[str]) -> str:
-    if len(parts) == 1 and not parts[0].startswith("/"):
-        return parts[0]
-    return "".join("/" + each.replace("~", "~0").replace("/", "~1") for each in parts)
 
 
 def principal_of(claims: Mapping[str, object], config: JWTConfig) -> Principal:
@@ -98,4 +87,4 @@ def _principals(claims: Mapping[str, object]) -> Iterator[Principal]:
             left += (([*parts, str(name)], each) for name, each in members)
         else:
             with suppress(NotVerified):  # no bar has such a value
-                yield _principal(str(claims.get("iss", "")), _path(parts), value)
+                yield _principal(str(claims.get("iss", "")), claim_path(parts), value)

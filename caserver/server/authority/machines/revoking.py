@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
-from caserver.server.acl.machines.principals import usual_form
+from caserver.server.acl.auth_methods import usual_form
 from caserver.server.state.machine.bars import is_barred, login_of, logins_of
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, SUBJECT_CLAIM, Principal
