@@ -332,7 +332,7 @@ def _obstacle(keyring: Any) -> str:
         return printable(step)
     if not keyring.get("HostsBehind"):
         return (
-            f"These partners have not: {printable(partners)}. Repair the way to them; see `caserver connect ca partner "
+            f"These partners have not: {printable(partners)}. Repair the network connection to them; see `caserver connect ca partner "
             "list`. With -force, the change goes on, and they need a new partner string."
         )
     return (

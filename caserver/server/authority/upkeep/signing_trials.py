@@ -147,7 +147,9 @@ class SigningTrials:
         except NotInitialized:
             return
         except TimeoutError:
-            result = TrialResult(f"the CA provider did not answer within {TIMEOUT:g} s; check it, and the way to it")
+            result = TrialResult(
+                f"the CA provider did not answer within {TIMEOUT:g} s; check it, and the network connection to it"
+            )
         except (CaserverError, Corrupt) as exc:
             result = TrialResult(str(exc))
         except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
