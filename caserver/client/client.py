@@ -573,7 +573,11 @@ def _tls_context(
     try:
         context = tls.client_context(cert, key, ca_pems=cas, check_hostname=settings.verify, minimum=tls.TLS12)
     except (OSError, ValueError) as exc:  # ssl.SSLError is an OSError
-        raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
+        from caserver.pki.key_algorithm import tls_problem  # noqa: PLC0415 - only a failure needs it
+
+        raise ClientError(
+            f"cannot set up TLS: {tls_problem(key) or exc}", "check the CA, certificate and key files"
+        ) from exc
     if settings.verify and not (settings.ca_file or settings.ca_path or settings.ca_pems):
         context.load_default_certs()
     if not settings.verify:

@@ -36,7 +36,6 @@ from caserver.pki.java_paths import java_fault, order_fault
 from caserver.pki.one_path import one_path
 from caserver.pki.paths import leaf_refusal, refusal
 from caserver.pki.post_quantum.parameters import name_of_key
-from caserver.pki.post_quantum.seeds import key_from_seed
 from caserver.pki.sizes import is_full
 from caserver.pki.spiffe import ServiceID, is_chosen, parse_service_uri
 
@@ -343,7 +342,7 @@ def _check_paths(
 
 def _check_key(public_key: bytes, key: Secret) -> Check:
     try:
-        if keys.public_key_der((key_from_seed(key) or keys.load_private_key(key)).public_key()) == public_key:
+        if keys.public_key_der(keys.load_private_key(key).public_key()) == public_key:
             return Check("key", "the private key fits")
         problem = "the private key does not fit"
     except InvalidConfig as exc:

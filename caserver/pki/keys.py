@@ -21,10 +21,11 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from caserver.common.key_types import CURVES, MLDSAPrivateKey, MLDSAPublicKey, PrivateKey
+from caserver.common.key_types import CURVES, MLDSA_KEYS, MLDSAPrivateKey, MLDSAPublicKey, PrivateKey
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
+from caserver.pki.key_algorithm import MAX_KEY_PEM_CHARS, mldsa_bits, mldsa_seed, names_other_algorithm
 from caserver.pki.post_quantum.parameters import name_of_key, type_and_bits
 
 ClassicalPublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
@@ -34,7 +35,6 @@ MIN_RSA_BITS = 2048
 MAX_RSA_BITS = 8192  # longer keys cost every verifier milliseconds in each handshake
 MIN_RSA_EXPONENT = 65537
 MAX_RSA_EXPONENT = 2**31 - 1  # the limit of Go's crypto/rsa
-MAX_KEY_PEM_CHARS = 32 * 1024  # RSA-16384 in PEM has 13 KiB
 STRONG_HASHES = (hashes.SHA256, hashes.SHA384, hashes.SHA512)  # of signatures that every verifier accepts
 
 # SubjectPublicKeyInfo of a P-256 key up to the two coordinates of its uncompressed point.
@@ -42,7 +42,11 @@ P256_HEAD = bytes.fromhex("3059301306072a8648ce3d020106082a8648ce3d0301070342000
 P256_POINT_BYTES = 64
 _HEADING = "error parsing private key"
 _CONVERT = "convert it with `openssl pkey -in old.key -out root.key` and give the contents of root.key"
-_UNREADABLE = f"the PEM block contains no readable private key; {_CONVERT}"
+_UNREADABLE = (
+    f"the PEM block contains no readable private key; {_CONVERT}. "
+    "If that does not help, the key is damaged, or is an RSA key with more than two primes"
+)
+_UNSUPPORTED = "unsupported key type; give an EC (P-256, P-384, P-521) or RSA key"
 
 
 def load_private_key(text: Secret, *, trusted: bool = False) -> PrivateKey:
@@ -54,18 +58,31 @@ def load_private_key(text: Secret, *, trusted: bool = False) -> PrivateKey:
     try:
         # OpenSSL needs 6 s to validate an RSA key of 8192 bits and blocks every thread; ``_is_sound`` is fast.
         key = load_pem_private_key(block.encode(), password=None, unsafe_skip_rsa_key_validation=True)
-    except (ValueError, TypeError, UnsupportedAlgorithm):  # no cause: its text may contain key bytes
-        raise InvalidConfig(f"{_HEADING}: {_UNREADABLE}") from None
+    except (ValueError, TypeError, UnsupportedAlgorithm) as exc:  # no cause: its text may contain key bytes
+        if bits := mldsa_bits(text):
+            return _from_seed(text, bits)
+        is_unsupported = isinstance(exc, UnsupportedAlgorithm) or names_other_algorithm(text)
+        raise InvalidConfig(f"{_HEADING}: {_UNSUPPORTED if is_unsupported else _UNREADABLE}") from None
     if isinstance(key, MLDSAPrivateKey):
         return key
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-        raise InvalidConfig(f"{_HEADING}: unsupported key type; give an EC (P-256, P-384, P-521) or RSA key")
+        raise InvalidConfig(f"{_HEADING}: {_UNSUPPORTED}")
     fault = public_key_fault(key.public_key())
     if fault is not None:
         raise InvalidConfig(f"{_HEADING}: {fault}")
     if isinstance(key, rsa.RSAPrivateKey) and not trusted and not _is_sound(key):
         raise InvalidConfig(f"{_HEADING}: {_UNREADABLE}")
     return key
+
+
+def _from_seed(text: Secret, bits: int) -> MLDSAPrivateKey:
+    """Read an ML-DSA key that has its expanded form beside the seed. ``cryptography`` reads only a lone seed."""
+    try:
+        return MLDSA_KEYS[bits].from_seed_bytes(mldsa_seed(text))
+    except ValueError:
+        raise InvalidConfig(
+            f'{_HEADING}: caserver reads an ML-DSA key only with its seed, in the form "seed" or "both" of RFC 9881'
+        ) from None
 
 
 def _is_sound(key: rsa.RSAPrivateKey) -> bool:
@@ -105,7 +122,7 @@ def public_key_fault(key: object) -> str | None:
         return None if key.curve.name in known else f"curve {key.curve.name} is not P-224, P-256, P-384 or P-521"
     if isinstance(key, rsa.RSAPublicKey):
         return rsa_fault(key)
-    return "unsupported key type; give an EC (P-256, P-384, P-521) or RSA key"
+    return _UNSUPPORTED
 
 
 def rsa_fault(key: rsa.RSAPublicKey) -> str | None:

@@ -19,6 +19,7 @@ from caserver.common.text.fields import Fault, Secret, fault_text
 from caserver.common.text.text_files import Unreadable, read_certificates, read_directory, read_key
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import extension, read_all
+from caserver.pki.key_algorithm import mldsa_bits, names_other_algorithm, tls_problem
 from caserver.pki.keys import public_key_der
 from caserver.pki.tls import TLS12, TLS13, server_context
 from caserver.server.config.tls_settings import TLSFiles
@@ -74,7 +75,7 @@ def read_certificate(
         leaf = x509.load_pem_x509_certificate(chain.encode())
         names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
     except (ssl.SSLError, ValueError) as exc:
-        reason = getattr(exc, "reason", None) or exc
+        reason = tls_problem(key) or getattr(exc, "reason", None) or exc
         raise InvalidConfig(f"cert_file: cannot use {files.cert_file} and {files.key_file}: {reason}") from exc
     if not files.prefer_server_ciphers:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
@@ -112,7 +113,12 @@ def _pair_faults(files: TLSFiles, chain: str, key: str) -> list[Fault]:
         faults.append(Fault("cert_file", problem, "give the certificate of the server in PEM, then its chain"))
     try:
         held = public_key_der(load_pem_private_key(key.encode(), password=None).public_key())
-    except (ValueError, UnsupportedAlgorithm):
+    except (ValueError, UnsupportedAlgorithm) as exc:
+        if mldsa_bits(Secret(key)):  # OpenSSL reads more forms, and compares the key with the certificate
+            return faults
+        if isinstance(exc, UnsupportedAlgorithm) or names_other_algorithm(Secret(key)):
+            remedy = "get a certificate for an EC (P-256, P-384, P-521) or RSA key"
+            return [Fault("key_file", f"{files.key_file} has an unsupported key type", remedy)]
         problem = f"{files.key_file} contains no readable private key"
         return [*faults, Fault("key_file", problem, "give the key of the certificate in PEM")]
     if certified is not None and certified != held:

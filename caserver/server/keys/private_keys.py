@@ -18,7 +18,8 @@ from caserver.common.key_types import PrivateKey
 from caserver.common.text import pem
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import InvalidConfig
-from caserver.pki.keys import PublicKey, encode_pem, is_mldsa, load_private_key, pkcs8_pem
+from caserver.pki.key_algorithm import mldsa_bits
+from caserver.pki.keys import PublicKey, encode_pem, load_private_key, pkcs8_pem
 from caserver.server.keys.keyring import Keyring
 from caserver.server.state.stored.sealed import Sealed
 
@@ -133,13 +134,12 @@ class OperatorKey(_Hidden):
 
         Checking an RSA key takes up to 50 ms. ``trusted`` skips that for a key that was accepted before.
         """
-        key = load_private_key(self._text, trusted=trusted)
-        if is_mldsa(key):
+        if mldsa_bits(self._text):
             raise InvalidConfig(
                 "error parsing private key: caserver generates every ML-DSA root itself; leave out PrivateKey and "
                 "RootCert, and set PrivateKeyType=mldsa"
             )
-        return SignOnlyKey(key)
+        return SignOnlyKey(load_private_key(self._text, trusted=trusted))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, OperatorKey) and self._meaning == other._meaning

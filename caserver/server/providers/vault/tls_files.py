@@ -11,6 +11,7 @@ from pathlib import Path
 from caserver.common.text import text_files
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
+from caserver.pki.key_algorithm import tls_problem
 from caserver.pki.tls import backend_context
 from caserver.server.providers.vault.endpoint import VaultServer
 
@@ -47,6 +48,8 @@ def tls_context(certificates: Certificates, *, verify: bool) -> ssl.SSLContext:
             verify=verify,
         )
     except (ssl.SSLError, ValueError):
+        if problem := tls_problem(certificates.key):
+            raise InvalidConfig(f"KeyFile: {problem}") from None
         raise InvalidConfig(
             "CAFile, CAPath, CACert, CertFile, KeyFile: one is not PEM, or the key does not match the certificate"
         ) from None
