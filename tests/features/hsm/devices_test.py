@@ -179,6 +179,22 @@ async def test_a_certificate_gives_no_second_name_to_a_key_with_a_label(hsm, mod
         await provider(module, key_label="alias").inspect()
 
 
+async def test_the_id_of_a_key_is_told_from_a_label(hsm, module):
+    hsm.generate("", key_id="0a1b")
+    hsm.generate("", key_id=b"mesh-key".hex())
+    hsm.generate("root", key_id="07")
+
+    for key_id in ("0a1b", "0A:1B", "0xa1b", "%0a%1b", "mesh-key"):
+        with pytest.raises(
+            InvalidConfig, match=f'KeyLabel: "{key_id}" is the ID of a key without a label.*--set-label'
+        ):
+            await provider(module, key_label=key_id).inspect()
+    with pytest.raises(InvalidConfig, match='is the ID of a key, not its label; give the label "root"'):
+        await provider(module, key_label="07").inspect()
+    with pytest.raises(InvalidConfig, match="names no private key"):
+        await provider(module, key_label="08").inspect()
+
+
 async def test_a_wrong_pin_that_release_030_has_stored_is_not_tried(access, module, tmp_path):
     access.settings.pin_file.write_text("wrong-4711")
     salt = bytes(16)

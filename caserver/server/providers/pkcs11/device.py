@@ -48,6 +48,11 @@ class Device:
         (result,) = await self._run([Find(label, tuple(candidates))])
         return result.keys
 
+    async def id_owners(self, text: str) -> tuple[str, ...]:
+        """For a text that is no label, return the labels of the private keys that have it as their ID."""
+        (result,) = await self._run([Find(text)])
+        return result.id_owners
+
     async def create(self, name: KeyName, key_type: str, bits: int) -> DeviceKey:
         """Make a key, unless an earlier call has."""
         (result,) = await self._run([Create(name.label, key_type, bits)])

@@ -86,6 +86,7 @@ class Result(Struct, frozen=True, omit_defaults=True):
 
     signature: bytes = b""  # as X.509 has it
     keys: tuple[FoundKey, ...] = ()
+    id_owners: tuple[str, ...] = ()  # if no key has the label: the labels of the keys that have it as their ID
     destroyed: int = 0  # private keys
     problem: str = ""
     refuser: Refuser | None = None  # the PIN is wrong

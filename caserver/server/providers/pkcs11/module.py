@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import os
 import pwd
+import re
 import select
 import signal
 import sys
@@ -79,7 +80,8 @@ class Token:
 
     def find(self, job: Find) -> Result:
         """List the private keys with a label."""
-        return Result(keys=tuple(self._described(each, job.candidates) for each in self._private_keys(job.label)))
+        keys = tuple(self._described(key, job.candidates) for key in self._private_keys(job.label))
+        return Result(keys=keys, id_owners=() if keys else tuple(self._id_owners(job.label)))
 
     def create(self, job: Create) -> Result:
         """Make a key that only signs, and that the token never exports."""
@@ -142,6 +144,16 @@ class Token:
         ids = {each[Attribute.ID] for each in self._objects(ObjectClass.CERTIFICATE, {Attribute.LABEL: label})}
         paired = (key for each in ids if each for key in self._objects(ObjectClass.PRIVATE_KEY, {Attribute.ID: each}))
         return [key for key in paired if not key.label]
+
+    def _id_owners(self, text: str) -> Iterator[str]:
+        """Yield the label of each private key with this ID. Tools show an ID as text, 0a1b, 0a:1b, 0xa1b or %0a%1b."""
+        ids = [text.encode()]
+        digits = re.sub(r"^0x|[:% ]", "", text)
+        with suppress(ValueError):
+            ids.append(bytes.fromhex("0" * (len(digits) % 2) + digits))
+        for key_id in filter(None, ids):
+            with suppress(PKCS11Error):  # the search only improves a message
+                yield from (key.label for key in self._objects(ObjectClass.PRIVATE_KEY, {Attribute.ID: key_id}))
 
     def _objects(self, kind: ObjectClass, attributes: dict[Attribute, Any]) -> list[Any]:
         return list(self._session.get_objects({Attribute.CLASS: kind, **attributes}))

@@ -55,10 +55,12 @@ class DeviceProvider(BuiltinProvider):
             return None
         certified = _keys_in(self._configuration.root_cert or "")
         found = await self._device.find(name.label, certified)
+        if not found:
+            raise _refusal(name.label, *_why_missing(await self._device.id_owners(name.label)))
         usable = {each.public_key: each for each in found if each.public_key}
         fitting = [each for each in usable.values() if each.public_key in certified or not certified]
         if len(fitting) != 1:
-            raise _refusal(name.label, *_why_not(len(found), len(usable), len(fitting)))
+            raise _refusal(name.label, *_why_not(len(usable), len(fitting)))
         if problem := public_key_fault(load_der_public_key(fitting[0].public_key)):
             raise _refusal(name.label, f"is refused: {problem}", "use a key of P-256 or RSA-2048 or better")
         if fitting[0].may_leave:
@@ -80,9 +82,18 @@ def _keys_in(root_cert: str) -> list[bytes]:
     return []
 
 
-def _why_not(found: int, usable: int, fitting: int) -> tuple[str, str]:
-    if not found:
+def _why_missing(id_owners: tuple[str, ...]) -> tuple[str, str]:
+    if not id_owners:
         return "names no private key in the token", "list the labels with `pkcs11-tool --login --list-objects`"
+    if label := max(id_owners):
+        return "is the ID of a key, not its label", f"give the label {quoted(label)}"
+    return "is the ID of a key without a label", (
+        "caserver finds keys only by label, so set one with the vendor's tool or with "
+        "`p11tool --provider=MODULE --login --set-label=LABEL URL`; its option --list-privkeys shows the URL"
+    )
+
+
+def _why_not(usable: int, fitting: int) -> tuple[str, str]:
     if not usable:
         remedy = "use an EC or RSA key that may sign, and give its certificate as RootCert"
         return "names a key that cannot sign, or whose public key is unknown", remedy
