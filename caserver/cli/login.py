@@ -15,6 +15,7 @@ from caserver.cli.out_files import output_file
 from caserver.cli.output import complain
 from caserver.cli.token_files import is_superseded
 from caserver.common.text import untrusted_json
+from caserver.common.text.given_jwt import read_jwt
 from caserver.common.text.text_files import Unreadable, read_text
 
 
@@ -32,12 +33,14 @@ def _log_in(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if any("=" not in each for each in parsed.texts("meta")):
         raise CommandFailed("-meta needs the form KEY=VALUE")
     try:
-        jwt = read_text(Path(bearer), may_be_empty=True).strip()
+        jwt = read_jwt(read_text(Path(bearer), may_be_empty=True), bearer)
     except Unreadable as exc:
         raise CommandFailed(f"Error loading the bearer token: {exc}") from exc
-    if not jwt:
+    if not jwt.token:
         raise CommandFailed(f"No bearer token found in {bearer}")
-    document = {"AuthMethod": method, "BearerToken": jwt} | ({"Meta": meta} if meta else {})
+    if jwt.problem:
+        raise CommandFailed(f"Error loading the bearer token: {jwt.problem}; {jwt.remedy}")
+    document = {"AuthMethod": method, "BearerToken": jwt.token} | ({"Meta": meta} if meta else {})
     api = API(parsed, environ, with_token=False)  # CONSUL_HTTP_TOKEN_FILE may name the file that is written here
     answer = api.call("Error logging in", "POST", "/v1/acl/login", body=json.dumps(document).encode())
     path = Path(sink)

@@ -33,6 +33,7 @@ from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.net.signs_of_life import BEAT
 from caserver.common.text.fields import Secret
+from caserver.common.text.given_jwt import read_jwt
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.pki.host_proof import make_proof
 
@@ -68,6 +69,7 @@ class AuthMethodLogin:
     """Log in with a JWT, which the platform replaces in its file."""
 
     path = "/v1/acl/login"
+    fault = ""  # of the file; it only explains a refusal, because a cluster without ACLs needs no JWT
 
     def __init__(self, auth_method: str, bearer_token_file: Path) -> None:
         self._auth_method = auth_method
@@ -76,9 +78,10 @@ class AuthMethodLogin:
 
     def members(self) -> Mapping[str, str]:
         """Return auth method and JWT."""
-        jwt = _text(self._file)
-        self.caller = _subject(jwt)
-        return {"AuthMethod": self._auth_method, "BearerToken": jwt}
+        jwt = read_jwt(_text(self._file), str(self._file))
+        self.caller = _subject(jwt.token)
+        self.fault = jwt.problem and f"{jwt.problem}; {jwt.remedy}"
+        return {"AuthMethod": self._auth_method, "BearerToken": jwt.token}
 
 
 def _subject(jwt: str) -> object:
@@ -300,7 +303,12 @@ class Login:
         # A subclass may have its own path or members.
         if isinstance(request, HostLogin) and (request.path, type(request).members) == (PATH, HostLogin.members):
             return request.send(self._call)
-        return self._call("POST", request.path, body=json.dumps(request.members()).encode())
+        try:
+            return self._call("POST", request.path, body=json.dumps(request.members()).encode())
+        except UnexpectedResponse as exc:
+            if exc.status == HTTPStatus.FORBIDDEN and isinstance(request, AuthMethodLogin) and request.fault:
+                exc.args = (f"{exc}: {request.fault}",)
+            raise
 
     def _take(self, answer: Answer, now: float) -> None:
         try:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import re
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -21,6 +20,7 @@ from msgspec.json import encode
 
 from caserver.common.key_types import PrivateKey
 from caserver.common.text import pem, untrusted_json
+from caserver.common.text.given_jwt import COMPACT, TOKEN_MAX
 from caserver.common.text.quoting import first_few, printable
 from caserver.pki.certificates import read_first
 from caserver.pki.keys import public_key_der, rsa_fault
@@ -28,7 +28,6 @@ from caserver.pki.keys import public_key_der, rsa_fault
 if TYPE_CHECKING:
     from jwt.algorithms import Algorithm
 
-TOKEN_MAX = 16 * 1024  # characters of a JWT
 _RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 _READERS = {"EC": "ES256", "OKP": "EdDSA", "RSA": "RS256"}  # type of a JWK -> an algorithm whose class reads it
 _CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
@@ -36,7 +35,6 @@ USABLE_KEYS = "RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519"
 ALGORITHMS = frozenset({*_RSA, *_CURVES.values(), "EdDSA"})
 # Members of a JWK that hold no secret.
 _PUBLIC = {"kty", "use", "key_ops", "alg", "kid", "x5u", "x5c", "x5t", "x5t#S256", "crv", "x", "y", "n", "e"}
-_COMPACT = re.compile(r"([\w-]+)\.([\w-]+)\.([\w-]+)", re.ASCII)
 
 
 class NotVerified(ValueError):
@@ -251,7 +249,7 @@ class Signer:
 def _parts(token: str) -> _Parts:
     if len(token) > TOKEN_MAX:
         raise NotVerified(f"it has more than {TOKEN_MAX} characters")
-    match = _COMPACT.fullmatch(token)
+    match = COMPACT.fullmatch(token)
     if match is None:
         raise NotVerified("it is not a JWT")
     header, payload, signature = map(_decoded, match.groups())

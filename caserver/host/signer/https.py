@@ -13,6 +13,7 @@ import msgspec
 from aiohttp.http import HttpProcessingError
 
 from caserver.common.environment import Clock, release
+from caserver.common.text.given_jwt import read_jwt
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.host.signer.api import JSON, KubernetesError
 from caserver.host.signer.objects import Failure
@@ -96,7 +97,8 @@ class HTTPS:
 
     def _credentials(self) -> tuple[str, ssl.SSLContext]:
         try:
-            token, authorities = read_text(self._endpoint.token_file).strip(), read_text(self._endpoint.ca_file)
+            token = read_jwt(read_text(self._endpoint.token_file), "token_file", is_foreign=True).token
+            authorities = read_text(self._endpoint.ca_file)
             if self._tls is None or self._tls[0] != authorities:
                 self._tls = authorities, backend_context(ca_pems=[authorities])
         except Unreadable as exc:

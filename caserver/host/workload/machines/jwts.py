@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 from caserver.client.client import ClientError
 from caserver.common.command_output import NoOutput, run
-from caserver.common.text.text_files import Unreadable, read_text
+from caserver.common.text.given_jwt import read_jwt
+from caserver.common.text.text_files import Unreadable, decode, read_text
 from caserver.host.workload.machines import JWTSource
-from caserver.pki.jws import TOKEN_MAX
 
-_JWT = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]+", re.ASCII)
 _TIMEOUT = 20.0  # seconds for the command
 
 
@@ -20,15 +18,10 @@ def jwt_of(source: JWTSource) -> str:
     text, origin = (
         (_file(source), str(source)) if isinstance(source, Path) else (_command(source), "the output of jwt_command")
     )
-    found: set[str] = set(_JWT.findall(text))
-    if len(found) != 1:
-        problem = "several JWTs" if found else "no JWT" if text.strip() else "nothing"
-        raise ClientError(f"{origin} has {problem}", 'it must have one JWT, which begins with "eyJ", on one line')
-    if len(jwt := found.pop()) > TOKEN_MAX:
-        raise ClientError(
-            f"the JWT in {origin} has {len(jwt)} characters, and the limit is {TOKEN_MAX}", "request fewer claims"
-        )
-    return jwt
+    given = read_jwt(text, origin)
+    if given.problem:
+        raise ClientError(given.problem, given.remedy)
+    return given.token
 
 
 def _file(path: Path) -> str:
@@ -40,7 +33,7 @@ def _file(path: Path) -> str:
 
 def _command(command: tuple[str, ...]) -> str:
     try:
-        return run(command, b"", timeout=_TIMEOUT).decode(errors="replace")
+        return decode(run(command, b"", timeout=_TIMEOUT))
     except (NoOutput, OSError) as exc:
         said = f"; it said: {exc.said}" if isinstance(exc, NoOutput) and exc.said else ""
         raise ClientError(

@@ -21,6 +21,7 @@ from msgspec import Struct
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Fault, Secret
+from caserver.common.text.given_jwt import read_jwt
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.server.providers.vault.answers import Answer, is_redirect
 from caserver.server.providers.vault.connection import Connection
@@ -373,6 +374,7 @@ class VaultSession:
 
     async def _send_login(self, login: Login, ends: float, *, has_worked: bool) -> None:
         params = await self._login_params(login)
+        jwt_fault = _unwrap_jwt(login, params)
         path = f"auth/{login.mount_path}/login"
         if login.type == "userpass":
             path += f"/{params.pop('username')}"
@@ -388,7 +390,7 @@ class VaultSession:
         await self._require_working(answer, ends)
         token = answer.auth.get("client_token")
         if not answer.ok or not isinstance(token, str) or token_problem(token) is not None:
-            raise ProviderRefused(f"{refused}: status {answer.status}; {remedy}")
+            raise ProviderRefused(f"{refused}: status {answer.status}; {jwt_fault or remedy}")
         self._use(Secret(token), TokenFacts.read(answer.auth))
         self._set_lease(answer.auth.get("lease_duration") or None, answer.auth.get("renewable"))
         _log.info("logged in to Vault", address=self.endpoint.address, method=login.type)
@@ -405,6 +407,15 @@ class VaultSession:
 
     def _unavailable(self, problem: str) -> ProviderUnavailable:
         return ProviderUnavailable(f"Vault at {self.endpoint.address} {problem}")
+
+
+def _unwrap_jwt(login: Login, params: dict[str, str]) -> str:
+    """Replace the parameter ``jwt`` by the JWT in it, and return its fault."""
+    if "jwt" not in params:
+        return ""
+    jwt = read_jwt(params["jwt"], str(dict(login.files).get("jwt", "AuthMethod.Params.jwt")), is_foreign=True)
+    params["jwt"] = jwt.token
+    return jwt.problem and f"{jwt.problem}; {jwt.remedy}"
 
 
 def _valid_token(text: str) -> str:

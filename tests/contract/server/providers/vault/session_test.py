@@ -301,9 +301,11 @@ async def test_a_jwt_file_is_read_for_each_login(vault_server: Server, tmp_path:
     login = Login("jwt", mount, (("role", Secret("ca")),), (("jwt", file),))
     clock = SteppedClock()
     async with session(VaultServer(vault_server.address, login=login), clock=clock) as opened:
-        with pytest.raises(ProviderRefused, match=f"refused the jwt login at auth/{mount}"):
+        with pytest.raises(ProviderRefused, match=f"refused the jwt login at auth/{mount}.*{file} has no JWT"):
             await opened.look_up_token()
         at = int(now().timestamp())
         file.write_text(f"{signed_jwt(sub='ca', aud='mesh', iat=at, nbf=at, exp=at + 600)}\n")
         clock.step(timedelta(seconds=LOGIN_PAUSE))
         assert (await opened.look_up_token()).ok
+        file.write_text(json.dumps({"value": file.read_text()}))
+        await opened.log_in()
