@@ -81,7 +81,7 @@ SHARED_SETTINGS = (
     Setting(
         "LeafCommonName",
         "The template for the [common name](providers.md#common-name) of every leaf. It must be one of the templates "
-        "in `LeafDNSNames`. It needs [cluster level](releases.md#cluster-levels) 3 or higher.",
+        "in `LeafDNSNames`.",
     ),
     Setting(
         "ClusterID",
@@ -92,8 +92,7 @@ SHARED_SETTINGS = (
     Setting(
         "TrustDomain",
         "A [trust domain of your choice](providers.md#a-chosen-trust-domain), such as `example.org`. You can set it "
-        "only for a new CA, and not together with `ClusterID`. It needs [cluster level](releases.md#cluster-levels) 3 "
-        "or higher.",
+        "only for a new CA, and not together with `ClusterID`.",
         otherwise="`UUID.consul`",
     ),
     Setting(
