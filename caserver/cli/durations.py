@@ -5,7 +5,6 @@ from __future__ import annotations
 from math import inf
 
 from caserver.cli.flags import Parsed, UsageError
-from caserver.common.text.fields import go_duration
 
 _HOUR = 3600
 
@@ -14,10 +13,7 @@ def seconds_of(parsed: Parsed, flag: str) -> float | None:
     """Return the seconds of a flag, or None without it; UsageError unless they are at most an hour."""
     if flag not in parsed.given:
         return None
-    try:
-        seconds = go_duration(parsed.text(flag))
-    except ValueError:
-        seconds = inf
+    seconds = parsed.seconds(flag, inf)
     if not 0 <= seconds <= _HOUR:
         raise UsageError(f'invalid value "{parsed.text(flag)}" for -{flag}: use a duration from 0s to 1h')
     return seconds

@@ -11,6 +11,7 @@ from enum import Enum, auto
 
 from caserver.cli.style import is_released
 from caserver.common.text import values
+from caserver.common.text.fields import DURATION_REMEDY, go_duration
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
 from caserver.common.text.values import Kind as Kind  # noqa: PLC0414 - commands declare it with their flags
@@ -120,6 +121,14 @@ class Parsed:
         value = self.given.get(name)
         return value if isinstance(value, list) else []
 
+    def seconds(self, name: str, default: float = 0.0) -> float:
+        """Return the value of a duration flag, or ``default`` if it is missing or empty; UsageError."""
+        text = self.text(name)
+        try:
+            return go_duration(text) if text else default
+        except ValueError:
+            raise UsageError(f"invalid value {_quoted(text)} for -{name}: {DURATION_REMEDY}") from None
+
     def switch(self, name: str) -> bool:
         """Return whether a switch is on."""
         return self.given.get(name) is True
@@ -198,7 +207,9 @@ class Command:
 
     def parse(self, arguments: Sequence[str]) -> Parsed:
         """Parse and read the words after the command, and print warnings; UsageError, with Go's message where it has one."""
-        parsed = parse(arguments, [flag for _, group in self.flags for flag in group])
+        flags = [flag for _, group in self.flags for flag in group]
+        parsed = parse(arguments, flags)
+        _check_durations(parsed, flags)
         warnings = [*parsed.warnings, *(self._overridden(each, parsed) for each in parsed.overridden)]
         if (
             parsed.arguments and not self.subject and self.usage in _ONLY_FLAGS
@@ -284,6 +295,13 @@ def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
         _add(found, flag, value)
     defaults = {flag.name: flag.choices[0] for flag in flags if flag.choices}
     return Parsed({**defaults, **found.given}, rest, warnings=found.warnings, overridden=found.overridden)
+
+
+def _check_durations(parsed: Parsed, flags: Sequence[Flag]) -> None:
+    """Refuse a wrong duration here, because a server could not name the flag."""
+    for flag in flags:
+        if flag.kind is Kind.DURATION:
+            parsed.seconds(flag.name)
 
 
 def _add(found: _Found, flag: Flag, value: str) -> None:

@@ -19,7 +19,6 @@ from caserver.cli.names import given_names, name_flags
 from caserver.cli.output import complain, emit, table, warn
 from caserver.cli.results import show_data
 from caserver.cli.style import is_released
-from caserver.common.text.fields import go_duration
 
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
 _ONLY_JOIN_STRING = {"service", "host-name", "dns", "ip", "shared", "description", "uses", "ttl", "out"}  # flags
@@ -265,12 +264,9 @@ def _read_host(acl: ACL) -> None:
 
 def _silent_for(acl: ACL) -> float:
     text = acl.parsed.text("silent-for")
-    try:
-        if (seconds := go_duration(text)) >= _SILENT_MIN:
-            return seconds
-    except ValueError:
-        pass
-    raise UsageError(f'invalid -silent-for "{text}": give at least 2h, such as 720h for 30 days')
+    if (seconds := acl.parsed.seconds("silent-for")) >= _SILENT_MIN:
+        return seconds
+    raise UsageError(f'invalid -silent-for "{text}": give at least 2h, such as 30d')
 
 
 def _prune_hosts(acl: ACL) -> None:

@@ -19,7 +19,7 @@ from caserver.cli.output import complain, format_flag, show, table, warn_of_even
 from caserver.cli.results import show_data
 from caserver.cli.style import is_released
 from caserver.client import ClientError, UnexpectedResponse
-from caserver.common.text.fields import ROOT_ID_SHOWN, go_duration
+from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
@@ -124,10 +124,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len(parsed.arguments) != 1 or not parsed.text("address"):
         raise UsageError("give the name of one server, and its -address")
     name, address, given = parsed.arguments[0], parsed.text("address"), parsed.text("timeout")
-    try:
-        timeout = go_duration(given or "10m")
-    except ValueError as exc:
-        raise UsageError(f'invalid value "{given}" for -timeout: use a duration, such as 90s or 10m') from exc
+    timeout = parsed.seconds("timeout", 600.0)
     api = API(parsed, environ)
     hint = (
         f"Start {name}, and check -address and the firewall. This command waits for {given or '10m'} (-timeout); "

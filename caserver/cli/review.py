@@ -103,7 +103,8 @@ def _since(text: str, now: datetime) -> datetime:
     with suppress(ValueError, OverflowError):
         found = datetime.fromisoformat(text.upper().replace(" UTC", "Z")).astimezone(UTC)
     with suppress(ValueError, OverflowError):
-        days, rest = match.groups() if (match := re.fullmatch(r"([0-9]+)d(.*)", text)) else ("0", text)
+        # Days are split off, because this flag also takes more than the 292 years of a duration.
+        days, rest = match.groups() if (match := re.fullmatch(r"([0-9]+)d ?(.*)", text)) else ("0", text)
         found = now - timedelta(days=int(days), seconds=abs(go_duration(rest or ("0" if match else ""))))
     if found is None:
         raise UsageError(

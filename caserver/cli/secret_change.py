@@ -39,7 +39,7 @@ from caserver.cli.style import is_released
 from caserver.cli.waiting import monotonic, pause
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.common.environment import SystemEntropy
-from caserver.common.text.fields import Secret, go_duration
+from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 
@@ -71,14 +71,6 @@ def _keyring(lines: Sequence[str], source: object) -> Keyring:
         raise CommandFailed(f"{source}: {exc}") from exc
 
 
-def _seconds(parsed: Parsed, default: float) -> float:
-    given = parsed.text("timeout")
-    try:
-        return go_duration(given) if given else default
-    except ValueError as exc:
-        raise UsageError(f'invalid value "{given}" for -timeout: use a duration, such as 90s or 10m') from exc
-
-
 # On one server
 
 
@@ -87,7 +79,7 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     if parsed.text("round") not in ("1", "2", "3"):
         raise UsageError("give -round=1, -round=2 or -round=3")
-    number, timeout = int(parsed.text("round")), _seconds(parsed, _RELOAD_SECONDS)
+    number, timeout = int(parsed.text("round")), parsed.seconds("timeout", _RELOAD_SECONDS)
     path = Path(environ.get("CASERVER_CLUSTER_SECRET_FILE") or places.SECRET)
     try:
         secret, file = read_text(None).strip(), SecretFile(path)
@@ -100,7 +92,7 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
         sealing = config.sealing
         if sealing is not None:
             require_started(execute)
-            timeout = _seconds(parsed, _RELOAD_SECONDS + len(wanted) * sealing.timeout)
+            timeout = parsed.seconds("timeout", _RELOAD_SECONDS + len(wanted) * sealing.timeout)
         by_id = {new: Secret(secret), **dict(zip(held, lines, strict=True))}
         stored = to_stored([by_id[each] for each in wanted], sealing, f"{path} is unchanged")
         file.replace(stored)
@@ -153,7 +145,7 @@ class _Change:
 
     def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
         self._parsed, self._environ = parsed, environ
-        self._folder, self._timeout = Path(parsed.text("dir")), _seconds(parsed, 120.0)
+        self._folder, self._timeout = Path(parsed.text("dir")), parsed.seconds("timeout", 120.0)
         self._api = following(parsed, environ)
         self._files = Folder.at(self._folder)
         self._secret = self._key = self._beside = ""

@@ -23,7 +23,7 @@ from caserver.cli.style import is_released
 from caserver.cli.waiting import pause
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.common.text import forms, untrusted_json
-from caserver.common.text.fields import fold, nearest
+from caserver.common.text.fields import fold, nearest, with_go_durations
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
@@ -273,7 +273,7 @@ def _patch(settings: Sequence[tuple[str, object]], present: Mapping[str, Any]) -
         place[_spelled(last, place)] = value
         if tables and value is None:
             del place[_spelled(last, place)]
-    return {**({"Provider": providers[-1]} if providers else {}), "Config": config}
+    return {**({"Provider": providers[-1]} if providers else {}), "Config": with_go_durations(config)}
 
 
 def _spelled(key: str, table: Mapping[str, object]) -> str:
@@ -296,7 +296,7 @@ def _configuration_body(text: str, *, force: bool) -> str:
     if force:
         body[FORCE] = True
     if isinstance(body["Config"], dict):
-        body["Config"] = dict(sorted(body["Config"].items()))
+        body["Config"] = dict(sorted(with_go_durations(body["Config"]).items()))
     return json.dumps(body, separators=(",", ":"), ensure_ascii=False) + "\n"
 
 

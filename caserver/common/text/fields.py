@@ -92,7 +92,12 @@ NANOSECONDS = {
     "s": 10**9,
     "m": 60 * 10**9,
     "h": 3600 * 10**9,
+    "d": 24 * 3600 * 10**9,
+    "y": 365 * 24 * 3600 * 10**9,
 }
+DURATION_REMEDY = "use a duration, such as 90s, 1h30m or 7d"
+_NOT_IN_GO = frozenset("dy ")
+_BETWEEN_PARTS = re.compile(r"(?<=[a-z]) (?=[0-9])")
 _DURATION_MAX = 2**63 - 1  # nanoseconds; Go's time.Duration is an int64
 _DURATION_CHARS = 100  # the longest useful duration has 30
 _UNKNOWN_MAX = 30  # reported unknown keys of one mapping; each suggestion takes 0.2 ms
@@ -100,10 +105,13 @@ _DURATION_PART = re.compile(r"(?P<whole>[0-9]*)(?P<point>\.(?P<fraction>[0-9]*))
 
 
 def go_duration(text: str) -> float:
-    """Return the seconds of a Go duration such as ``1h30m`` or ``-1.5s``; ValueError with Go's own message."""
+    """Return the seconds of a Go duration such as ``1h30m`` or ``-1.5s``; ValueError with Go's own message.
+
+    It also reads what our commands print: ``2d 23h``, ``10y``. Pass such a text on only as its ``go_spelling``.
+    """
     if len(text) > _DURATION_CHARS:
         raise ValueError(f'time: invalid duration "{text}"')
-    body = text[1:] if text[:1] in ("-", "+") else text
+    body = _BETWEEN_PARTS.sub("", text[1:] if text[:1] in ("-", "+") else text)
     if body == "0":
         return 0.0
     if not body:
@@ -145,6 +153,24 @@ def format_go_duration(seconds: float) -> str:
     if hours:
         return f"{sign}{hours}h{minutes}m{last}"
     return f"{sign}{minutes}m{last}" if minutes else sign + last
+
+
+def go_spelling(text: str) -> str:
+    """Return a duration as Go and former releases read it: ``24h`` for ``1d``. Any other text stays as it is."""
+    if _NOT_IN_GO.isdisjoint(text):
+        return text
+    try:
+        return format_go_duration(go_duration(text)).replace("h0m0s", "h")
+    except ValueError:
+        return text
+
+
+def with_go_durations(config: Mapping[str, object]) -> dict[str, object]:
+    """Return a CA configuration with the ``go_spelling`` of its durations."""
+    return {
+        key: go_spelling(value) if isinstance(value, str) and fold(key).endswith(("ttl", "period")) else value
+        for key, value in config.items()
+    }
 
 
 def go_type(value: object) -> str:
@@ -353,7 +379,7 @@ class Fields:
             return go_duration(text)
         except ValueError as exc:
             heading = f"error decoding '{key}': {exc}"
-            self.fault(key, str(exc), 'use hours, minutes and seconds, such as "72h" or "1h30m"', heading=heading)
+            self.fault(key, str(exc), DURATION_REMEDY, heading=heading)
             return None
 
     def _within(self, key: str, value: float, low: float | None, high: float | None) -> bool:

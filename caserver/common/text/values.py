@@ -8,6 +8,8 @@ from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from pathlib import Path
 
+from caserver.common.text.fields import go_spelling
+
 Warn = Callable[[str], object]
 
 _UNIX = re.compile(r"unix:(?://|(?=/))", re.IGNORECASE)  # gRPC and SPIFFE also write unix:/path
@@ -142,6 +144,7 @@ _LISTED = (Kind.WORD, Kind.SERVICE, Kind.TRUST_DOMAIN, Kind.HOST, Kind.ADDRESS)
 _READERS: Mapping[Kind | None, Callable[[str, Warn], str]] = {
     Kind.CONTENT: _content,
     Kind.WORD: _word,
+    Kind.DURATION: lambda text, _: go_spelling(text),
     Kind.READ: path,
     Kind.WRITE: path,
     Kind.SOCKET: _socket,

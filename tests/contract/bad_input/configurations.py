@@ -121,7 +121,7 @@ def settings() -> Mapping[str, tuple[object, ...]]:
     """Return invalid values for each key of Config."""
     lifetimes: tuple[object, ...] = (
         "abc",
-        "1d",
+        "1w",
         "72",
         "72 h",
         "h",

@@ -35,7 +35,6 @@ DIFFERENCES: tuple[Difference, ...] = (
             "c02-cfg-leaf-gt-inter",
             "c02-cfg-leafttl-0",
             "c02-cfg-leafttl-0s",
-            "c02-cfg-leafttl-1d",
             "c02-cfg-leafttl-2y",
             "c02-cfg-leafttl-59m",
             "c02-cfg-leafttl-8761h",
@@ -75,6 +74,7 @@ DIFFERENCES: tuple[Difference, ...] = (
         BREAKS,
         "error configuring provider: error parsing private key: unknown PEM block type for signing key: CERTIFICATE",
     ),
+    Difference(("c02-cfg-leafttl-1d",), 200, "a duration may have days and years", "{", headers=False),
     Difference(("c07-master-config-put-badprov",), 400, MISTAKE),
     Difference(
         ("c07-opread-config-get",),

@@ -129,7 +129,7 @@ async def test_silent_hosts_are_counted_and_deleted_together(world, run):
     await world.clock.advance(LINGER)
 
     assert "WARN  hosts        2 of 2 are away: gone, runs" in await run("connect ca doctor", None)
-    for wrong in ("", "-silent-for=30d", "-silent-for=1h", "-silent-for=-5h"):
+    for wrong in ("", "-silent-for=4w", "-silent-for=1h", "-silent-for=-5h"):
         await run(f"acl host prune {wrong}", 1)
     assert "No host was silent" in await run("acl host prune -silent-for=3h")
     assert "Would delete 1 of 2" in await run(f"{PRUNE} -dry-run")

@@ -2,8 +2,10 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from caserver.cli import VERBS
-from caserver.cli.flags import Kind, Takes
+from caserver.cli.flags import Kind, Takes, UsageError, parse
 
 FLAGS = [(words, flag) for words, command in VERBS.items() for _, group in command.flags for flag in group]
 
@@ -26,3 +28,19 @@ def test_every_command_with_arguments_declares_their_kind() -> None:
         return bool(re.sub(r"\[options\]|\[?-[\w=-]+\]?|< FILE", "", usage).strip())
 
     assert [words for words, each in VERBS.items() if names_arguments(each.usage) and each.arguments is None] == []
+
+
+def test_a_flag_that_shows_a_duration_is_read_as_one() -> None:
+    sign = re.compile(r"\b(\d+[smhd]|duration|ttl|timeout|period|interval|seconds)\b")
+    others = [flag for _, flag in FLAGS if flag.kind not in (None, Kind.DURATION) and flag.help != "Ignored."]
+    shown = {flag.name for flag in others if sign.search(f"{flag.name} {flag.placeholder} {flag.help}")}
+
+    assert shown == {"since"}  # it also takes a time
+
+
+def test_every_duration_flag_takes_days_and_names_a_wrong_value() -> None:
+    for words, flag in [(words, flag) for words, flag in FLAGS if flag.kind is Kind.DURATION]:
+        assert parse([f"-{flag.name}=overridden", f"-{flag.name}=1d"], [flag]).text(flag.name) == "24h"
+        assert parse([f"-{flag.name}="], [flag]).seconds(flag.name, 5) == 5
+        with pytest.raises(UsageError, match=f'invalid value "1w" for -{flag.name}: use a duration'):
+            VERBS[words].parse([f"-{flag.name}=1w"])

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from caserver.common.text.fields import Secret, go_duration
+from caserver.common.text.fields import DURATION_REMEDY, Secret, go_duration
 from caserver.errors import InvalidRequest
 from caserver.server.api.documents.ca import UUID, Count, Document, Duration, decode, instant
 from caserver.server.operations.acl import PolicyFields, TokenFields
@@ -74,12 +74,16 @@ class PolicyChange(Document, frozen=True):
     datacenters: tuple[str, ...] = ()
 
 
-def duration_seconds(duration: str | float, heading: str) -> float:
-    """Return the seconds of a text such as ``30s``, or of a number of nanoseconds; InvalidRequest."""
+def duration_seconds(duration: str | float, heading: str, key: str = "") -> float:
+    """Return the seconds of a text such as ``30s``, or of a number of nanoseconds.
+
+    InvalidRequest begins with ``heading``. Consul's headings name no field, so ``key`` adds a line that does.
+    """
     try:
         return go_duration(duration) if isinstance(duration, str) else duration * _NANOSECOND
     except ValueError as exc:
-        raise InvalidRequest(f"{heading}{exc}") from exc
+        fault = f'{key}: "{duration!s:.40}" is not valid; {DURATION_REMEDY}'
+        raise InvalidRequest(f"{heading}{exc}" + (f"\n{fault}" if key else "")) from exc
 
 
 def decode_token(body: str) -> TokenFields:
@@ -88,7 +92,7 @@ def decode_token(body: str) -> TokenFields:
     given = decode(body, TokenChange, heading, ignored=_READ_ONLY, unsupported=_UNSUPPORTED)
     if any(each.name in _READ_ONLY_POLICY or each.id in _READ_ONLY_POLICY for each in given.policies):
         raise InvalidRequest(f'The policy {_READ_ONLY_POLICY[0]} does not exist; create one with operator = "read"')
-    seconds = duration_seconds(given.expiration_ttl, heading)
+    seconds = duration_seconds(given.expiration_ttl, heading, "ExpirationTTL")
     expires_at = 0 if given.expiration_time is None else int(given.expiration_time.timestamp())
     return TokenFields(
         accessor_id=given.accessor_id.lower(),

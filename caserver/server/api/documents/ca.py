@@ -18,7 +18,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from caserver.common.text import untrusted_json
-from caserver.common.text.fields import Fields
+from caserver.common.text.fields import Fields, with_go_durations
 from caserver.errors import InvalidRequest
 from caserver.pki.certificates import serial_text
 from caserver.server.authority.upkeep.forecast import fails_at, in_order, is_urgent
@@ -53,7 +53,7 @@ _INITIALISMS = {
 UNMARSHAL = "Bad request: Request decode failed: "
 REF = "#/components/schemas/{name}"  # of a document in the OpenAPI document
 
-DURATION = r"^([-+]?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h))+|[-+]?0)$"
+DURATION = r"^([-+]?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h|d|y) ?)+|[-+]?0)$"
 
 PEM = Annotated[str, Meta(description="PEM")]
 UUID = Annotated[str, Meta(extra_json_schema={"format": "uuid"})]
@@ -261,10 +261,16 @@ class Configuration(Document, frozen=True):
 
 
 def writable(body: str) -> str:
-    """Return the body of a configuration without the read-only keys that ``Configuration.of`` adds."""
+    """Return the body of a configuration without the read-only keys that ``Configuration.of`` adds.
+
+    Days become hours, because the leader may run a former release.
+    """
     with suppress(ValueError):  # the leader reports it
         if isinstance(given := untrusted_json.decode(body), dict):
-            kept = {key: without_sources(each) if isinstance(each, dict) else each for key, each in given.items()}
+            kept = {
+                key: with_go_durations(without_sources(value)) if isinstance(value, dict) else value
+                for key, value in given.items()
+            }
             return body if kept == given else json.dumps(kept, ensure_ascii=False)
     return body
 

@@ -139,7 +139,7 @@ def decode_auth_method(body: str) -> tuple[AuthMethod, str]:
         name=given.name,
         display_name=given.display_name,
         description=given.description,
-        token_lifetime=seconds(given.max_token_ttl, heading),
+        token_lifetime=seconds(given.max_token_ttl, heading, "MaxTokenTTL"),
         locality=given.token_locality,
         config=replace(
             given.config,
@@ -167,6 +167,6 @@ def decode_binding_rule(body: str) -> BindingRule:
     return BindingRule(given.id.lower(), given.description, given.auth_method, given.selector, given.bind_name)
 
 
-def seconds(lifetime: str | float, heading: str) -> int:
+def seconds(lifetime: str | float, heading: str, key: str) -> int:
     """Return the seconds of a duration, by default ``LIFETIME``; InvalidRequest."""
-    return int(duration_seconds(lifetime, heading)) or LIFETIME
+    return int(duration_seconds(lifetime, heading, key)) or LIFETIME

@@ -18,7 +18,7 @@ from typing import Protocol
 import msgspec
 
 from caserver.common.text import pem, untrusted_json
-from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest
+from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest, with_go_durations
 from caserver.errors import InvalidConfig
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.server.keys.private_keys import OperatorKey
@@ -181,7 +181,9 @@ def _read_config(reading: Reading, formats: Formats, cluster_id: str | None) -> 
     reader.check(found.effective)
     if fault := mldsa_fault(found):
         reader.fault(fault.field, fault.problem, fault.remedy)
-    found = msgspec.structs.replace(found, cluster_id=reader.cluster_id(cluster_id))
+    found = msgspec.structs.replace(
+        found, cluster_id=reader.cluster_id(cluster_id), given=with_go_durations(found.given)
+    )
     former = reading.stored.trust_domain if reading.stored else None
     if chosen := reader.trust_domain(former, is_fixed=reading.in_force):
         given = {**found.given, reader.fields.spelling("TrustDomain") or "TrustDomain": chosen}

@@ -50,8 +50,8 @@ def test_go_durations(text: str, seconds: float):
         ("3000000h", 'time: invalid duration "3000000h"'),
         ("9" * 5000 + "h", f'time: invalid duration "{"9" * 5000}h"'),
         ("0h" * 60, f'time: invalid duration "{"0h" * 60}"'),
-        ("1d", 'time: unknown unit "d" in duration "1d"'),
-        ("1h 2m", 'time: unknown unit "h " in duration "1h 2m"'),
+        ("1w", 'time: unknown unit "w" in duration "1w"'),
+        ("1h ", 'time: unknown unit "h " in duration "1h "'),
         ("72", 'time: missing unit in duration "72"'),
     ],
 )
@@ -144,7 +144,7 @@ def test_missing_and_null_values_give_the_default():
 def test_all_faults_are_collected():
     fields = Fields(
         {
-            "leaf_cert_ttl": "1d",
+            "leaf_cert_ttl": "1w",
             "Bits": "x",
             "Rate": -1,
             "Mode": "fast",
@@ -178,7 +178,7 @@ def test_all_faults_are_collected():
     fields.finish()
 
     assert [str(fault) for fault in fields.faults] == [
-        'Config.leaf_cert_ttl: time: unknown unit "d" in duration "1d"; use hours, minutes and seconds, such as "72h" or "1h30m"',
+        'Config.leaf_cert_ttl: time: unknown unit "w" in duration "1w"; use a duration, such as 90s, 1h30m or 7d',
         'Config.Bits: "x" is not a number; give a number',
         "Config.Rate: -1 is too small; use at least 0",
         'Config.Mode: "fast" is not supported; use "slow" or "slower"',

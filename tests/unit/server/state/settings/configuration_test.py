@@ -347,7 +347,7 @@ class TestConfigFaults:
             ({"LeafCertTTL": "8761h"}, PROVIDER + "leaf cert TTL must be less than 8760h0m0s"),
             ({"LeafCertTTL": "abc"}, DECODE + "error decoding 'LeafCertTTL': time: invalid duration \"abc\""),
             ({"LeafCertTTL": ""}, DECODE + "error decoding 'LeafCertTTL': time: invalid duration \"\""),
-            ({"LeafCertTTL": "1d"}, DECODE + 'error decoding \'LeafCertTTL\': time: unknown unit "d" in duration "1d"'),
+            ({"LeafCertTTL": "1w"}, DECODE + 'error decoding \'LeafCertTTL\': time: unknown unit "w" in duration "1w"'),
             ({"IntermediateCertTTL": "1m"}, PROVIDER + "Intermediate Cert TTL must be greater or equal than 3h"),
             (
                 {"IntermediateCertTTL": "3h"},
@@ -426,14 +426,14 @@ class TestConfigFaults:
         assert "fixed at bootstrap" in refusal(body, cluster_id=CLUSTER_ID)
 
     def test_all_faults_are_reported_together(self):
-        config = {"LeafCertTTL": "1d", "CSRMaxPerSecond": "x", "PrivateKeyBits": 7, "rotation_period": 1, "Leaf": 0}
+        config = {"LeafCertTTL": "1w", "CSRMaxPerSecond": "x", "PrivateKeyBits": 7, "rotation_period": 1, "Leaf": 0}
 
         assert config_refusal(config).splitlines() == [
             PROVIDER + "error decoding config: 2 error(s) decoding:",
             "",
             "* cannot parse 'CSRMaxPerSecond' as float: strconv.ParseFloat: parsing \"x\": invalid syntax",
-            '* error decoding \'LeafCertTTL\': time: unknown unit "d" in duration "1d"',
-            'Config.LeafCertTTL: time: unknown unit "d" in duration "1d"; use hours, minutes and seconds, such as "72h" or "1h30m"',
+            '* error decoding \'LeafCertTTL\': time: unknown unit "w" in duration "1w"',
+            'Config.LeafCertTTL: time: unknown unit "w" in duration "1w"; use a duration, such as 90s, 1h30m or 7d',
             'Config.CSRMaxPerSecond: "x" is not a number; give a number',
             "Config.rotation_period: 0s is out of range; use at least 1h",
             "Config.PrivateKeyBits: 7 does not fit an EC key; use 224, 256, 384 or 521",
