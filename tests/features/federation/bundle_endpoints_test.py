@@ -55,8 +55,8 @@ def serve(net, text):
     return asked
 
 
-@pytest.mark.parametrize(("hint", "seconds"), [(None, FETCH_MAX), (1, FETCH_MIN), (40, 40), (10**6, FETCH_MAX)])
-async def test_an_endpoint_is_fetched_by_its_hint_within_bounds(net, hint, seconds):
+@pytest.mark.parametrize(("hint", "seconds"), [(None, FETCH_MAX), (1, FETCH_MIN), (300, 75), (10**6, FETCH_MAX)])
+async def test_an_endpoint_is_fetched_four_times_for_each_hint_within_bounds(net, hint, seconds):
     us, asked = await net.cluster("us"), serve(net, document(EU, spiffe_refresh_hint=hint))
     read(await us.add(**WEB))
 

@@ -30,6 +30,7 @@ from caserver.server.state.stored.model import CAState
 
 OFFER_EVERY = 5.0  # seconds between two questions to another caserver
 FETCH_MIN, FETCH_MAX = 10, 300  # seconds between two fetches of another endpoint, whatever its hint
+_FETCHES_PER_HINT = 4  # as SPIRE does; a partner may use a new root after one hint, also if one fetch has failed
 _URL_MAX, _ERROR_MAX = 2048, 600  # characters
 _ANSWER_MAX = 1 << 20  # bytes; the leader does nothing else while it reads them
 
@@ -92,7 +93,8 @@ def interval(partner: Partner) -> float:
     """Return the seconds between two fetches."""
     if partner.remote is not None:
         return OFFER_EVERY
-    return min(max(partner.bundle.refresh_hint or FETCH_MAX, FETCH_MIN), FETCH_MAX)
+    hint = partner.bundle.refresh_hint
+    return min(max(hint // _FETCHES_PER_HINT, FETCH_MIN), FETCH_MAX) if hint else FETCH_MAX
 
 
 def stored(contents: Contents) -> Bundle:
