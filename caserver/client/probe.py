@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from caserver.common.net.tls_errors import NOT_TLS, GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.common.text.forms import certificates
 from caserver.errors import InvalidConfig
@@ -18,6 +19,8 @@ from caserver.pki.tls import certificate_requests, presented_chain, probing_cont
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
+_GREETING_WAIT = 1.0  # seconds
+_HANG_UP_WAIT = 0.1  # seconds; if PostgreSQL takes longer to hang up, a later handshake notices it
 _SSL_REQUEST = struct.pack(">II", 8, 80877103)  # PostgreSQL begins TLS after this message, and its answer "S"
 _CORK = getattr(socket, "TCP_CORK", None)  # of Linux; it holds writes back for 0.2 s, and sends them together
 _HUNG_UP = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionResetError)
@@ -40,6 +43,11 @@ class Handshake(Struct, frozen=True):
         """Whether the connection ended without an alert of TLS."""
         return self.is_closed or isinstance(self.error, (*_HUNG_UP, BrokenPipeError))
 
+    @property
+    def is_declined(self) -> bool:
+        """Whether a program has taken the connection and has reacted, but has shown no certificate."""
+        return not self.chain and (self.has_hung_up or isinstance(self.error, ssl.SSLError | GreetsFirst))
+
 
 class Probe:
     """Connects to one TLS server, or to PostgreSQL. It sends no data of an application, and trusts nothing that it sees."""
@@ -47,9 +55,11 @@ class Probe:
     def __init__(self, address: tuple[str, int]) -> None:
         self._address = address
         self._is_postgresql = False
+        self._is_silent = False  # we have waited for its greeting in vain
+        self._is_direct = False  # it hangs up after handshakes, but has refused the request of PostgreSQL
 
     def shake(
-        self, server_name: str, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+        self, server_name: str | None, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
     ) -> Handshake:
         """Make one handshake, and present a chain if there is one. ``waits`` gives the server time to refuse it.
 
@@ -60,16 +70,43 @@ class Probe:
         except (OSError, ValueError) as exc:
             raise UnusableIdentity(str(exc)) from exc
         found = self._attempt(context, server_name, waits=waits, is_postgresql=self._is_postgresql)
-        # PostgreSQL hangs up at a direct handshake. Only such a server gets its request, so it confuses no other program.
-        if not found.chain and isinstance(found.error, _HUNG_UP):
+        if not found.chain and getattr(found.error, "reason", "") in NOT_TLS and self._greets():
+            return Handshake(error=GreetsFirst())
+        if self._suggests_other_start(found):
             other = self._attempt(context, server_name, waits=waits, is_postgresql=not self._is_postgresql)
             if other.chain:
                 self._is_postgresql = not self._is_postgresql
                 return other
+            self._is_direct = bool(found.chain)
         return found
 
+    def _suggests_other_start(self, found: Handshake) -> bool:
+        """Return whether to change between a direct handshake and the request of PostgreSQL, which would confuse others.
+
+        PostgreSQL hangs up at a direct handshake. From version 17 on, it does so afterwards, and logs that its ALPN is missing.
+        We offer no ALPN, because other programs refuse an unknown one, or choose another certificate by it.
+        """
+        if found.chain:
+            return found.is_closed and not (self._is_postgresql or self._is_direct)
+        return isinstance(found.error, _HUNG_UP)
+
+    def _greets(self) -> bool:
+        if self._is_silent:
+            return False
+        with contextlib.suppress(OSError), socket.create_connection(self._address, _GREETING_WAIT) as plain:
+            if plain.recv(1):
+                return True
+        self._is_silent = True
+        return False
+
     def _attempt(
-        self, context: ssl.SSLContext, server_name: str, *, waits: bool, is_postgresql: bool, is_corked: bool = False
+        self,
+        context: ssl.SSLContext,
+        server_name: str | None,
+        *,
+        waits: bool,
+        is_postgresql: bool,
+        is_corked: bool = False,
     ) -> Handshake:
         requests = certificate_requests(context)
         try:
@@ -80,7 +117,7 @@ class Probe:
                         raise ConnectionResetError("the server refuses the TLS request of PostgreSQL")
                 if is_corked and _CORK:
                     plain.setsockopt(socket.IPPROTO_TCP, _CORK, 1)
-                name = server_name.removesuffix(".")  # a server that chooses its certificate by name knows no dot
+                name = server_name and server_name.removesuffix(".")  # a server that chooses by name knows no dot
                 connection = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
         except OSError as exc:
             return Handshake(error=exc)
@@ -88,14 +125,15 @@ class Probe:
             error, is_closed = None, False
             try:
                 _despite_stale_error(connection.do_handshake)
-                connection.settimeout(_REFUSAL_WAIT)
+                connection.settimeout(_REFUSAL_WAIT if waits else _HANG_UP_WAIT)
                 with contextlib.suppress(TimeoutError):  # the server waits for our request
-                    is_closed = waits and not _despite_stale_error(lambda: connection.recv(1))
+                    is_closed = not _despite_stale_error(lambda: connection.recv(1))
             except OSError as exc:
                 error = exc
             found = Handshake(presented_chain(connection), b"".join(requests), error, is_closed)
             if error is None:
                 with contextlib.suppress(OSError, ValueError):
+                    connection.settimeout(_REFUSAL_WAIT)
                     connection.unwrap()  # servers log a connection that just breaks off
             if is_corked or not (requests and found.has_hung_up and _has_unread_bytes(connection)):
                 return found

@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct, field
 
-from caserver.common.net.tls_errors import NOT_TLS
+from caserver.common.net.tls_errors import NOT_TLS, GreetsFirst
 from caserver.common.text.fields import ROOT_ID_SHOWN, Secret
 from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.pem import NO_PEM
@@ -396,14 +396,17 @@ def check_connection(error: OSError, address: str) -> Check:
     elif isinstance(error, TimeoutError):
         problem = f"{address} does not answer"
         remedy = "check the firewall, the service, and whether this is its port for TLS"
+    elif isinstance(error, GreetsFirst):
+        problem = f"{address} greets before TLS, like MariaDB or a mail server, so caserver cannot see its certificate"
+        remedy = "check its files with -cert. If its workload agent has `check` for this port, remove that setting"
     elif reason in NOT_TLS:
         problem = f"{address} answers without TLS, perhaps with plain HTTP"
         remedy = "turn TLS on there, or use the port of its proxy"
     else:
         problem = f"{address} ended the TLS handshake without a certificate ({reason})"
         remedy = (
-            "a proxy may need the name that clients use: -server-name. PostgreSQL and others begin without TLS: "
-            "check their files with -cert. Otherwise read the log of the service"
+            "a proxy may need the name that clients use: -server-name. If the port expects the PROXY protocol or "
+            "STARTTLS, check the files with -cert. Otherwise read the log of the service"
         )
     return Check("connection", problem, remedy)
 

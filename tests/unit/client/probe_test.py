@@ -1,14 +1,16 @@
-"""The probe hears a refusal, also if the program resets the connection while the probe still signs."""
+"""The probe with servers that refuse it early, hang up, or begin without TLS."""
 
 import socket
 import ssl
 import struct
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
+import pytest
 from cryptography import x509
 
 from caserver.client.probe import Probe
+from caserver.common.net.tls_errors import GreetsFirst
 from caserver.pki.keys import pkcs8_pem
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.mesh import NOW
@@ -46,3 +48,60 @@ def test_an_early_alert_for_a_long_chain_is_not_lost(tmp_path):
         program.join()
 
     assert [getattr(error, "reason", error) for error in errors] == ["TLSV1_ALERT_UNKNOWN_CA"] * 3
+
+
+@contextmanager
+def probing(answer):
+    def serve():
+        with suppress(OSError):  # the listener is shut down
+            while True:
+                with listener.accept()[0] as plain, suppress(OSError):
+                    answer(plain)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        program = threading.Thread(target=serve, daemon=True)
+        program.start()
+        yield Probe(listener.getsockname())
+        listener.shutdown(socket.SHUT_RDWR)
+        program.join()
+
+
+@pytest.mark.parametrize(
+    ("greeting", "reply"),
+    [
+        (b"220 mail.test ESMTP\r\n", b""),
+        (b"\x0e\0\0\0\x0a11.4-MariaDB\0", b""),
+        pytest.param(b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", marks=pytest.mark.slow),
+        (b"", b""),
+    ],
+)
+def test_a_greeting_is_told_from_other_ways_to_decline(greeting, reply):
+    def answer(plain):
+        plain.sendall(greeting)
+        plain.recv(4096)
+        plain.sendall(reply)
+
+    with probing(answer) as probe:
+        found = probe.shake(None)
+
+    assert (found.is_declined, isinstance(found.error, GreetsFirst)) == (True, bool(greeting))
+
+
+@pytest.mark.parametrize(("is_postgresql", "later"), [(True, "request"), (False, "direct")])
+def test_a_server_that_hangs_up_after_the_handshake_is_tried_once_as_postgresql(tmp_path, is_postgresql, later):
+    pair = WebCA(tmp_path).issue("web", hosts=("127.0.0.1",))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    starts = []
+
+    def answer(plain):
+        starts.append("request" if plain.recv(1, socket.MSG_PEEK) == b"\0" else "direct")
+        if is_postgresql and starts[-1] == "request":
+            plain.recv(8)
+            plain.sendall(b"S")
+        context.wrap_socket(plain, server_side=True).close()
+
+    with probing(answer) as probe:
+        assert all(probe.shake("web", waits=True).chain for _ in range(3))
+
+    assert starts == ["direct", "request", later, later]

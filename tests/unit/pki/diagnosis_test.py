@@ -11,6 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from msgspec.structs import replace
 
+from caserver.common.net.tls_errors import GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe, key_id, load_certificate, to_pem
@@ -216,6 +217,13 @@ def test_a_failed_connection(error: OSError, sentence: str) -> None:
     found = diagnosis.check_connection(error, "web:443")
 
     assert (found.result, bool(found.remedy)) == (sentence, True)
+
+
+def test_a_program_that_greets_is_not_told_to_turn_tls_on():
+    found = diagnosis.check_connection(GreetsFirst(), "db:3306")
+
+    assert found.result.startswith("db:3306 greets before TLS")
+    assert "`check` for this port, remove" in found.remedy
 
 
 def test_an_intermediate_with_the_subject_of_its_root_counts_towards_the_path_length():
