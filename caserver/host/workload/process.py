@@ -248,6 +248,7 @@ class Agent:
 
     async def run_once(self, settings: Settings) -> int:
         """Write the files of all services and run each command once; return 1 if anything failed, which is logged."""
+        warn_of_single_run(settings)
         found = recall(settings, Identities())
         self._delivery.workloads, self._effects.state_file = settings.workloads, settings.state_file
         self._delivery.outdated = tuple(found.leaves.values())
@@ -504,6 +505,26 @@ class Agent:
         await self._sockets.serve(None)
         await self._serve_metrics(None)
         await self._serve_workloads(())
+
+
+def warn_of_single_run(settings: Settings) -> None:
+    """Name the settings that a single run cannot follow.
+
+    It must not leave as an ephemeral agent does: its leaves come into use only after its end, and a revocation would miss them.
+    """
+    host = settings.access.credentials
+    if settings.ephemeral or (isinstance(host, JoinedHost) and host.departs):
+        _log.warning(
+            "with -once, an ephemeral agent cannot tell the servers when its services end, so it stays a holder",
+            remedy="keep the agent running until they end; a CI job needs no host, so let it use `caserver login`",
+        )
+    for workload in settings.workloads:
+        if workload.check and not (workload.command or workload.roots_command):
+            _log.warning(
+                "the program is not checked, because -once has no command that loads the new files",
+                service=workload.service,
+                remedy="set exec, or reload the program and run `caserver doctor -tls=HOST:PORT`",
+            )
 
 
 def _are_loaded(effects: Mapping[str, Effect]) -> bool:

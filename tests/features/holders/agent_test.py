@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
@@ -134,6 +135,14 @@ async def test_a_single_run_sends_one_last_report(rig, tmp_path, problem):
     ((service,),), (report,) = [each.services for each in rig.ca.reports], rig.ca.reports
     assert (report.is_last, report.configured, service.confirmed) == (True, ("web",), False)
     assert (service.path, service.obstacle) == (((), Obstacle.COMMAND_FAILED) if problem else (rig.ca.tags(), ""))
+
+
+@pytest.mark.parametrize("ephemeral", [True, False])
+async def test_a_single_run_warns_that_it_cannot_be_ephemeral(rig, tmp_path, ephemeral):
+    agent, settings = rig.made({"web": files(tmp_path)}, ephemeral=ephemeral)
+    with capture_logs() as logs:
+        assert await agent.run_once(settings) == 0
+    assert any("caserver login" in line.get("remedy", "") for line in logs) == ephemeral
 
 
 async def test_a_single_run_just_ends_with_an_older_server(tmp_path):

@@ -1,7 +1,9 @@
 """The host of an ephemeral machine ends by itself, but never before its leaves."""
 
 import pytest
+from structlog.testing import capture_logs
 
+from caserver.host.workload.process import warn_of_single_run
 from caserver.server.internode.releases import Release
 from caserver.server.state.views.lifecycle import EXPIRED_KEPT
 from tests.contract.acl_world import guarded
@@ -35,6 +37,14 @@ async def skip(world, hours):
     """Jump ahead, and wait until the leader believes its clock and has cleaned up."""
     world.clock.set_wall(hours * HOUR - EXPIRED_KEPT - 120)
     await world.clock.advance(EXPIRED_KEPT + 120)
+
+
+async def test_a_single_run_is_advised_to_log_in(world, tmp_path):
+    machine = await spot(world, tmp_path)
+    with capture_logs() as logs:
+        warn_of_single_run(machine.settings())
+
+    assert ["caserver login" in line["remedy"] for line in logs] == [True]
 
 
 async def test_each_login_moves_the_end_behind_the_last_leaf_of_its_token(world, tmp_path):

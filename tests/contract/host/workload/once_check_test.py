@@ -7,6 +7,7 @@ import threading
 from contextlib import suppress
 
 import pytest
+from structlog.testing import capture_logs
 
 from caserver.host.workload.given import read_given
 from caserver.pki.effect_report import Obstacle
@@ -91,8 +92,10 @@ async def test_a_restart_that_has_loaded_no_roots_is_repeated(rig, program, tmp_
     assert program.was_called.is_set()
 
 
-async def test_files_without_a_command_are_not_checked(rig, program, tmp_path):
-    assert await once(rig, directory=str(tmp_path), check=program.address) == 0
+async def test_files_without_a_command_are_not_checked_and_the_run_says_so(rig, program, tmp_path):
+    with capture_logs() as logs:
+        assert await once(rig, directory=str(tmp_path), check=program.address) == 0
+    assert [line["service"] for line in logs if "is not checked" in line["event"]] == ["web"]
     assert not program.was_called.is_set()
 
 
