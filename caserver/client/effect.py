@@ -34,6 +34,7 @@ class Effect(Struct, frozen=True):
     is_pending: bool = False  # a newer identity is on its way to them
     verified: bool = False
     port_closed: bool = False
+    other_protocol: bool = False
 
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:

@@ -381,6 +381,7 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         unchecked=effect.unchecked,
         verified=effect.verified,
         port_closed=effect.port_closed,
+        other_protocol=effect.other_protocol,
         trial=state.verdict[0] if state.verdict else None,
         verdict=state.verdict[1] if state.verdict else "",
     )

@@ -412,6 +412,11 @@ CODES = READY_CODES | {
         "start the program, or correct the address",
         _WARNING,
     ),
+    "OtherProtocol": Code(
+        "A program listens at the address in its `check`, but no TLS handshake has ever worked there.",
+        "remove the check, or give it a port that begins with TLS",
+        _WARNING,
+    ),
     "RevocationBlocked": Code(
         "A revocation that began now would wait for holders that fail or are away.",
         "repair or start these holders; for the remedies, run: caserver holders",

@@ -71,7 +71,8 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     checks += [
         *check_unattended(found),
         *_check_vanished(found),
-        *_check_closed_ports(found),
+        *_check_unseen(found, "PortClosed"),
+        *_check_unseen(found, "OtherProtocol"),
         *_check_unserved(found),
         *_check_unsure(found),
     ]
@@ -123,13 +124,13 @@ def _check_vanished(found: Any) -> list[Check]:
     return [finding("HoldersVanished", "holders", text)]
 
 
-def _check_closed_ports(found: Any) -> list[Check]:
-    """Warn of checked programs that do not listen. They block no change, so a wrong address would stay unnoticed."""
-    closed = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == "PortClosed"]
-    if not closed:
+def _check_unseen(found: Any, code: str) -> list[Check]:
+    """Warn of programs that their check cannot see. They block no change, so a wrong address would stay unnoticed."""
+    unseen = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == code]
+    if not unseen:
         return []
-    names = first_few([f"{holder['Service']} on {holder['Holder']}" for holder in closed])
-    return [finding("PortClosed", "holders", f"{names}: {closed[0]['Problem']}", closed[0]["Remedy"])]
+    names = first_few([f"{holder['Service']} on {holder['Holder']}" for holder in unseen])
+    return [finding(code, "holders", f"{names}: {unseen[0]['Problem']}", unseen[0]["Remedy"])]
 
 
 def _check_unverified(found: Any) -> list[Check]:

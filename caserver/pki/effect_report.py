@@ -46,7 +46,7 @@ class Obstacle(StrEnum):
     SECRET_REJECTED = "SecretRejected"  # noqa: S105 - a code; Envoy has refused the secret
     OLD_LIBRARY = "OldLibrary"  # the ssl module of ``Identity`` or of ``check`` cannot use the newest leaf
     NOT_LOADED = "NotLoaded"  # ``check`` finds that the program has another leaf or other roots
-    CHECK_FAILED = "CheckFailed"  # ``check`` gets no handshake
+    CHECK_FAILED = "CheckFailed"  # ``check`` gets no answer, or no handshake where it has had one
     WRONG_CLOCK = "WrongClock"  # the newest leaf is invalid by the clock of the host
     NO_LEAF = "NoLeaf"  # the order of a new leaf fails
     RESTART_DUE = "RestartDue"  # a command waits for its turn; this is no failure
@@ -76,6 +76,9 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
         bool, Meta(description="Each program has shown these roots to a check, acknowledged them, or reports itself.")
     ] = False
     port_closed: Annotated[bool, Meta(description="The files are written, but the checked port is closed.")] = False
+    other_protocol: Annotated[
+        bool, Meta(description="A program listens at the checked port, but no TLS handshake has ever worked there.")
+    ] = False
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

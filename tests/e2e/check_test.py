@@ -15,6 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.client.probe import Probe
+from caserver.common.awaiting import first
 from caserver.common.environment import SystemClock
 from caserver.common.net.unix_socket import UnixSocket
 from caserver.common.workers import DetachedWorkers
@@ -169,3 +170,50 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         finally:
             task.cancel()
             await server.close()
+
+
+SITES = """
+ssl_certificate {web}/combined.pem;
+ssl_certificate_key {web}/combined.pem;
+ssl_client_certificate {web}/roots.pem;
+ssl_verify_client on;
+server {{ listen {0} ssl; ssl_certificate {db}/combined.pem; ssl_certificate_key {db}/combined.pem; }}
+server {{ listen {1} ssl; ssl_reject_handshake on; }}
+server {{ listen {0} ssl; listen {1} ssl; server_name web.mesh.internal; }}
+server {{ listen {2} ssl proxy_protocol; listen {3}; }}
+"""
+
+
+@pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not installed")
+async def test_a_healthy_nginx_is_never_accused_or_reloaded():
+    host = Host("web", "db", dns_names=("api.example.test", "web.mesh.internal"))
+    repeated = []
+
+    async def first_result(port):
+        changed = asyncio.Event()
+        check = Check(
+            Workload("web", command=("reload",), check=(LOOPBACK, port)),
+            Probe((LOOPBACK, port)),
+            repeat=lambda *_: repeated.append(port),
+            on_change=changed.set,
+            clock=HurriedClock(),
+            workers=DetachedWorkers(),
+            files=[machine.directory / f"checked-{port}"],
+        )
+        check.expect(after(host, "web"), is_loading=False)
+        await first(check.run(), changed.wait())
+        facts = {"verified": check.is_verified, "other protocol": check.has_other_protocol, "closed": check.is_closed}
+        return check.obstacle or ", ".join(name for name, holds in facts.items() if holds)
+
+    with Machine([""]) as machine:
+        folders = {service: machine.files(service) for service in ("web", "db")}
+        for service, folder in folders.items():
+            given = after(host, service)
+            write_files(Workload(service, directory=folder), folder, given.leaf, given.bundle)
+        ports = [*map(machine.port, range(8443, 8448))]
+        sites = SITES.format(*(f"{LOOPBACK}:{port}" for port in ports), **folders)
+        (machine.directory / "conf.d" / "sites.conf").write_text(sites)
+        await asyncio.to_thread(run_nginx, machine)
+        results = await asyncio.gather(*map(first_result, ports))
+
+    assert (results, repeated) == (["verified", "verified", "other protocol", "other protocol", "closed"], [])

@@ -1,11 +1,13 @@
 """The setting ``check``: look at the running program, because a reload may succeed and load nothing.
 
-The agent asks for a DNS name of the leaf, presents that leaf, and sends no request. It compares the served chain with its own.
+The agent tries the DNS names of the leaf, presents that leaf, and sends no request. It compares the served chain with its own.
 It reads the program's roots from the CA names in the request for a client certificate, which nginx, HAProxy, PostgreSQL, Envoy
 and Go send. For other programs, it tries the present leaf, a forged leaf, and a leaf of a withdrawn root; that works only if
 the program admits its own service.
 
 A port that stays closed is no obstacle: its program accepts nobody, and will read the present files when it starts.
+Neither is a program that has declined every handshake at this address: it may be healthy, and speak another protocol. Both are
+unverified. Where a handshake has once worked, a declined one is a failure.
 
 With ``-once``, a program that does not run is accepted, the command is repeated once, and no program is restarted twice.
 """
@@ -13,8 +15,8 @@ With ``-once``, a program that does not run is accepted, the command is repeated
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -27,15 +29,16 @@ from msgspec import Struct
 
 from caserver.client.effect import Chain, Roots, Tags, path_of
 from caserver.client.leaf import Leaf
-from caserver.client.model.leaves import names_of
 from caserver.client.probe import Handshake, UnusableIdentity
 from caserver.client.usable import library_problem
 from caserver.common.awaiting import wait_at_most
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Workers
+from caserver.common.net.tls_errors import GreetsFirst
 from caserver.common.text.fields import Secret
+from caserver.host.workload.check_names import Found, Name, NameSearch
 from caserver.host.workload.commands import RETRY
-from caserver.host.workload.given import Given, read_given, write_given
+from caserver.host.workload.given import Address, Given, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_roots
 from caserver.pki.certificates import read_all
@@ -45,8 +48,10 @@ from caserver.pki.post_quantum.trial import Trial, Verdict
 GRACE = 8.0  # seconds that a program may need to load its files, or to start
 _SOON = (0.25, 1.0)  # seconds until the first and the last repetition within that time
 _FAILING, _ROUTINE = 3.0, 30.0  # seconds between two looks afterwards
+_SELDOM = 300.0  # the longest pause at a program with another protocol, which logs each look as an error
 _RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
 _FORMER_MAX = 4  # identities of earlier times that are kept
+_OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -55,10 +60,17 @@ class Prober(Protocol):
     """Makes handshakes with one program, like ``Probe``."""
 
     def shake(
-        self, server_name: str, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+        self, server_name: Name, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
     ) -> Handshake:
         """Make one handshake."""
         ...
+
+
+class _Unseen(Enum):
+    """Why a program shows nothing, although nothing has failed."""
+
+    PORT_CLOSED = auto()
+    OTHER_PROTOCOL = auto()
 
 
 class _Sight(Struct, frozen=True):
@@ -69,7 +81,10 @@ class _Sight(Struct, frozen=True):
     error: str = ""
     is_proof: bool = False  # the look would have found a withdrawn root
     needs_proof: bool = True  # the program has had a root that it must have dropped
-    failure: Obstacle | None = Obstacle.CHECK_FAILED  # without a handshake; None if the port is closed
+    failure: Obstacle = Obstacle.CHECK_FAILED  # without a handshake, unless ``unseen`` explains that
+    unseen: _Unseen | None = None
+    is_certain: bool = False  # ``unseen`` cannot be caused by a program that only starts
+    asked_for: str = ""
 
 
 class Check:
@@ -94,7 +109,10 @@ class Check:
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
         self._clock, self._workers, self._files = clock, workers, files
         self._given: Given | None = None
-        self._saved: Given | None = None
+        self._address = workload.check or ("", 0)
+        self._names = NameSearch(self._address[0])
+        self.worked_at: frozenset[Address] = before.worked_at if before else frozenset()  # where it got a handshake
+        self._saved: tuple[Given, frozenset[Address]] | None = None
         self._is_loading, self._changed = True, asyncio.Event()
         self._former: dict[Tags, Given] = {}  # the last identity below each root
         self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
@@ -103,7 +121,7 @@ class Check:
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
         self.is_verified = False  # the same, or it shows its roots and has had no others
-        self.is_closed = False  # the port; ``chain`` and ``roots`` are then those with which the program would start
+        self._unseen: _Unseen | None = None  # with it, ``chain`` and ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else ():
             self._remember(each)
@@ -112,6 +130,16 @@ class Check:
     def identities(self) -> list[Given]:
         """The former identities, and then the present one."""
         return [*self._former.values(), *filter(None, [self._given])]
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the port refuses connections."""
+        return self._unseen is _Unseen.PORT_CLOSED
+
+    @property
+    def has_other_protocol(self) -> bool:
+        """Whether a program listens, with which no handshake has ever worked at this address."""
+        return self._unseen is _Unseen.OTHER_PROTOCOL
 
     @property
     def is_first_look_due(self) -> bool:
@@ -153,42 +181,48 @@ class Check:
                 await self._changed.wait()
 
     async def _recall(self) -> None:
+        worked_at = await self._workers.run(read_worked_at, self._files)
+        self.worked_at |= worked_at
         saved, now = await self._workers.run(read_given, self._files), self._clock.now().timestamp()
         newer, self._former = self._former.values(), {}
         for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
             self._remember(each)
 
     async def _save(self) -> None:
-        if self._given is not None and self._given != self._saved:
-            self._saved = self._given
-            await self._workers.run(write_given, self._files, self.identities)
+        if self._given is not None and (self._given, self.worked_at) != self._saved:
+            self._saved = self._given, self.worked_at
+            await self._workers.run(write_given, self._files, self.identities, self.worked_at)
 
     async def _follow(self, given: Given) -> None:
         """Look until the expectation changes."""
         soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
+        seldom = Backoff(_FAILING, _SELDOM)
         while not self._changed.is_set():
             seen = await self._workers.run(self._look, given, [*self._former.values()], proven)
+            await self._save()
             if self._changed.is_set():
                 return
             now, is_loaded = self._clock.monotonic(), seen.chain == given.leaf.chain and seen.has_roots is not False
-            is_still_closed = self.is_closed and seen.failure is None  # so no restart has closed it
-            if is_loaded or is_still_closed or now >= alarm_at:
+            is_still_unseen = seen.unseen is not None and seen.unseen is self._unseen  # so no restart is the cause
+            if is_loaded or is_still_unseen or seen.is_certain or now >= alarm_at:
                 self._note(given, seen, is_loaded=is_loaded)
             if is_loaded:
                 soon.reset()
                 proven, alarm_at, pause = seen, now + _ROUTINE + GRACE, _ROUTINE
+            elif self.has_other_protocol and seen.unseen is self._unseen:
+                pause = seldom.next()
             else:
                 proven, pause = None, soon.next() if now < alarm_at else _FAILING
             await wait_at_most(self._clock, pause, self._changed.wait())
 
     def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
         roots = frozenset(given.bundle.roots)
-        before = self.obstacle, self.is_closed
-        if self.is_closed:  # no program has shown them
+        before = self.obstacle, self._unseen
+        if self._unseen:  # no program has shown them
             self.chain = self.roots = None
-        self.is_closed = seen.failure is None
-        self.chain = given.leaf.chain if self.is_closed else seen.chain or self.chain
-        if is_loaded or self.is_closed:
+        self._unseen = seen.unseen
+        self.chain = given.leaf.chain if seen.unseen else seen.chain or self.chain
+        if is_loaded or seen.unseen:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
             self.rules_out_former = self.shows_roots and seen.is_proof
             self.is_verified = self.shows_roots and (seen.is_proof or not seen.needs_proof)
@@ -202,7 +236,7 @@ class Check:
         else:
             self.obstacle = seen.failure
         self._on_change()
-        if (self.obstacle, self.is_closed) != before:
+        if (self.obstacle, self._unseen) != before:
             self._log_change(given, seen)
 
     def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
@@ -221,8 +255,12 @@ class Check:
             self._repeat(workload.command, self.chain)
 
     def _log_change(self, given: Given, seen: _Sight) -> None:
-        log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._workload.check or ("", "")))
-        if not seen.chain:
+        log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._address))
+        if seen.asked_for:
+            log = log.bind(asked_for=seen.asked_for)
+        if self.has_other_protocol:
+            log.warning("check cannot speak the protocol of the program", error=seen.error, remedy=_OTHER_PORT)
+        elif not seen.chain:
             log.warning("cannot check the program", error=seen.error)
         elif self.obstacle is None:
             log.info("the program has its identity again")
@@ -238,22 +276,49 @@ class Check:
 
         if leaf is None:
             return Verdict.NO_HANDSHAKE
-        shake = partial(self._probe.shake, _server_name(leaf, self._workload), waits=True)
-        return verdict_of_program(shake, trial, leaf.spiffe_id)
+        try:
+            name = self._find(leaf).name
+        except ValueError:
+            return Verdict.NO_HANDSHAKE
+        return verdict_of_program(partial(self._probe.shake, name, waits=True), trial, leaf.spiffe_id)
+
+    def _find(self, leaf: Leaf, chain_pem: str = "", key: Secret | None = None) -> Found:
+        """Search the name of the service with this client certificate, and note any handshake that works."""
+
+        def shake(name: Name) -> Handshake:
+            handshake = self._probe.shake(name, chain_pem, key)
+            if handshake.chain:
+                self.worked_at |= {self._address}
+            return handshake
+
+        return self._names.find(leaf, shake)
+
+    def _without_handshake(self, found: Found) -> _Sight:
+        """Tell a closed port, another protocol and a failure apart.
+
+        A program that has spoken TLS here is never excused: it may still serve others with a withdrawn root.
+        """
+        error = found.handshake.error
+        text = str(error or "it shows no certificate")
+        if isinstance(error, ConnectionRefusedError):
+            return _Sight(error=text, unseen=_Unseen.PORT_CLOSED)
+        if found.handshake.is_declined and self._address not in self.worked_at:
+            greets = isinstance(error, GreetsFirst)
+            return _Sight(error=text, unseen=_Unseen.OTHER_PROTOCOL, is_certain=greets, asked_for=found.asked_for)
+        return _Sight(error=text, asked_for=found.asked_for)
 
     def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
         """Return the chain that the program serves, and whether it has exactly the given roots.
 
         ``proven`` is an earlier look that found this identity. It saves handshakes that the program would log as refused.
         """
-        leaf, name = given.leaf, _server_name(given.leaf, self._workload)
+        leaf = given.leaf
         roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
         try:
-            first = self._probe.shake(name, leaf.chain_pem, leaf.key)
-            if isinstance(first.error, ConnectionRefusedError):
-                return _Sight(error=str(first.error), failure=None)
+            found = self._find(leaf, leaf.chain_pem, leaf.key)
+            first = found.handshake
             if not first.chain:
-                return _Sight(error=str(first.error or "it shows no certificate"))
+                return self._without_handshake(found)
             chain = _served_chain(first, leaf, roots)
             has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
             is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
@@ -261,21 +326,21 @@ class Check:
                 # The program asks for a certificate, so its answers to former leaves show which roots it has.
                 own, earlier = (_loaded(leaf.chain), leaf.key), self._unexpired(former)
                 is_proof = bool(peer_roots.only_below(gone, roots, earlier))
-                accepts = partial(self._accepts, name)
+                accepts = partial(self._accepts, found.name)
                 has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
         except UnusableIdentity as exc:
             problem = library_problem(leaf)
             return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY) if problem else _Sight(error=str(exc))
         except (OSError, ValueError) as exc:
             return _Sight(error=str(exc))
-        return _Sight(chain, has_roots, is_proof=is_proof, needs_proof=bool(gone))
+        return _Sight(chain, has_roots, is_proof=is_proof, needs_proof=bool(gone), asked_for=found.asked_for)
 
     def _unexpired(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
         """Return chain and key of the former leaves that are still valid. The refusal of an expired leaf proves nothing."""
         now = self._clock.now().timestamp()
         return [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
 
-    def _accepts(self, server_name: str, chain: peer_roots.Chain, key: Secret) -> bool:
+    def _accepts(self, server_name: Name, chain: peer_roots.Chain, key: Secret) -> bool:
         """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
         pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
         for _ in range(2):  # a program that ends just now hangs up like a program that refuses us, but only once
@@ -304,18 +369,3 @@ def _served_chain(handshake: Handshake, leaf: Leaf, roots: peer_roots.Chain) -> 
 
 def _loaded(certificates: Sequence[bytes]) -> list[x509.Certificate]:
     return [*map(x509.load_der_x509_certificate, certificates)]
-
-
-def _server_name(leaf: Leaf, workload: Workload) -> str:
-    """Return a name that clients ask for. Under another one, a program may show the certificate of another service."""
-    host = workload.check[0] if workload.check else ""
-    names = sorted(each for each in names_of(leaf) if not (each.startswith("*") or _is_address(each)))
-    return host if host in names or not names else names[0]
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True

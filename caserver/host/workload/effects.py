@@ -52,6 +52,7 @@ class _Uses:
     confirmed: bool = True
     unchecked: bool = False
     port_closed: bool = False
+    other_protocol: bool = False
 
 
 def _is_loading(history: History, uses: _Uses, progress: Progress | None) -> bool:
@@ -177,6 +178,7 @@ class Effects:
             confirmed=uses.confirmed,
             unchecked=uses.unchecked,
             port_closed=uses.port_closed and not is_failure(obstacle),
+            other_protocol=uses.other_protocol and not is_failure(obstacle),
             obstacle=obstacle,
             restart_at=restart_at if obstacle == Obstacle.RESTART_DUE else None,
             serves_bundle=workload.bundle_endpoint is not None,
@@ -208,7 +210,7 @@ class Effects:
         A program that has only been sent its roots may have loaded nothing, and still accept the thief.
         """
         check = self._checks[workload][0] if workload in self._checks else None
-        if check is not None and (check.is_verified or check.is_closed):
+        if check is not None and (check.is_verified or check.is_closed or check.has_other_protocol):
             return check.is_verified
         if workload.directory is not None or not all(stream.acknowledges for stream in streams):
             return False
@@ -261,8 +263,9 @@ class Effects:
         uses.chains.append(check.chain)
         uses.bundles.append(check.roots)
         uses.obstacles.append(check.obstacle)
-        if check.is_closed:
-            uses.port_closed = True
+        uses.port_closed = check.is_closed
+        uses.other_protocol = check.has_other_protocol
+        if uses.port_closed or uses.other_protocol:
             uses.confirmed = False
             uses.unchecked = True
 

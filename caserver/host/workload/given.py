@@ -1,14 +1,15 @@
 """The identities that a program has been given, in a file that only the agent can read.
 
 Only a leaf of a withdrawn root shows whether some programs still trust that root. Without the file, a restart of the agent
-would turn such a program into a confirmed one.
+would turn such a program into a confirmed one. The file also has the addresses at which a handshake has worked, so that a
+restart does not excuse a broken program as one with another protocol.
 """
 
 from __future__ import annotations
 
 import glob
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from caserver.common.text.fields import Secret
 from caserver.host.workload.files import opened
 from caserver.host.workload.settings import Settings, Workload
 
+Address = tuple[str, int]
 _CHECKED = ".checked-"
 
 
@@ -29,6 +31,12 @@ class Given(msgspec.Struct, frozen=True):
     leaf: Leaf
     bundle: TrustBundle
     foreign: Foreign = ()
+
+
+class _Entry(Given, frozen=True):
+    """An identity in the file. Release 0.4.0 reads the file as a list of ``Given``, so each entry has the addresses."""
+
+    worked_at: tuple[Address, ...] = ()
 
 
 def given_files(workload: Workload, state_file: Path | None) -> tuple[Path, ...]:
@@ -51,22 +59,32 @@ def delete_unused(settings: Settings) -> None:
 
 def read_given(paths: Sequence[Path]) -> list[Given]:
     """Return the saved identities, the oldest first. A file that is missing, damaged or of another user has none."""
-    found = list[Given]()
+    return [Given(entry.leaf, entry.bundle, entry.foreign) for entry in _read(paths)]
+
+
+def read_worked_at(paths: Sequence[Path]) -> set[Address]:
+    """Return the addresses at which a handshake has worked."""
+    return {address for entry in _read(paths) for address in entry.worked_at}
+
+
+def _read(paths: Sequence[Path]) -> list[_Entry]:
+    found = list[_Entry]()
     for path in paths:
         with suppress(OSError, ValueError, RecursionError):
             data = read_regular(path, own=True)
-            found += msgspec.json.decode(data, type=list[Given], dec_hook=lambda _, key: Secret(key))
+            found += msgspec.json.decode(data, type=list[_Entry], dec_hook=lambda _, key: Secret(key))
     return found
 
 
-def write_given(paths: Sequence[Path], identities: Sequence[Given]) -> None:
+def write_given(paths: Sequence[Path], identities: Sequence[Given], worked_at: Collection[Address] = ()) -> None:
     """Save identities with their keys in the first place, and then delete the other files.
 
     The agent reports a state file that cannot be written.
     """
     path, *others = paths
+    entries = [_Entry(given.leaf, given.bundle, given.foreign, tuple(sorted(worked_at))) for given in identities]
     with suppress(OSError):
         with opened(path.parent) as top, replacing(Path(f"/proc/self/fd/{top}", path.name)) as file:
-            file.write(msgspec.json.encode(identities, enc_hook=Secret.reveal))
+            file.write(msgspec.json.encode(entries, enc_hook=Secret.reveal))
         for each in others:
             each.unlink()

@@ -64,7 +64,7 @@ REFUSALS = {
 DOUBTS = {
     Verdict.NO_CHECK: "its agent has no `check` for it",
     Verdict.NO_REQUEST: "the program asks for no client certificate",
-    Verdict.NO_HANDSHAKE: "no program with its leaf answers at the address in `check`",
+    Verdict.NO_HANDSHAKE: "no TLS handshake at the address in `check` shows its leaf",
 }
 
 

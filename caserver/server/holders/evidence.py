@@ -414,8 +414,8 @@ def _urgency(finding: FullFinding) -> tuple[bool, ...]:
 
 
 def _unverified(process: Process, report: Reported) -> Reason:
-    if note_of(report) == Note.PORT_CLOSED:
-        return Reason.PORT_CLOSED
+    if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL}:
+        return Reason(note_of(report))
     if not report.confirmed:
         return Reason.WRITTEN
     return Reason.DELIVERED if process.is_listed or report.unchecked else Reason.OLDER_AGENT

@@ -26,6 +26,7 @@ class Reason(StrEnum):
     DENIED = "Denied"
     # Why a holder is not verified, although nothing waits for it.
     PORT_CLOSED = "PortClosed"
+    OTHER_PROTOCOL = "OtherProtocol"
     REMOVED = "Removed"
     REPLACED = "Replaced"
     DELIVERED = "Delivered"
@@ -55,12 +56,13 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "the program has not loaded its new files",
         (
             "read the log of the program, and correct its configuration or the command exec; or restart the program. "
+            "The log of its agent has the names that check has asked for. "
             "A program that reads roots only at its start needs exec_roots"
         ),
     ),
     Obstacle.CHECK_FAILED: (
-        "the program does not answer at the address in check",
-        f"start the program, or correct that address; {_LOG}",
+        "the program does not answer at the address in check, or no longer with TLS",
+        f"repair the program, or correct that address; if the port now has another protocol, remove check; {_LOG}",
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", "set the clock of the host right"),
     Obstacle.NO_LEAF: (
@@ -111,6 +113,13 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.PORT_CLOSED: (
         "its files are written, but the port in check is closed",
         "start the program, or correct that address",
+    ),
+    Reason.OTHER_PROTOCOL: (
+        "the program listens, but check has never got a TLS handshake from it",
+        (
+            "if the program greets before TLS, like MariaDB, or expects the PROXY protocol, remove check; "
+            f"otherwise correct that address, or the program's settings for TLS; {_LOG}"
+        ),
     ),
     Reason.REMOVED: ("its agent no longer serves this service", "if the program still runs, stop it"),
     Reason.REPLACED: (

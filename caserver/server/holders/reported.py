@@ -93,6 +93,7 @@ class Note(StrEnum):
 
     VERIFIED = "Verified"
     PORT_CLOSED = "PortClosed"
+    OTHER_PROTOCOL = "OtherProtocol"
     SHUTS_DOWN = "ShutsDown"
     NO_LEAF = "NoLeaf"  # the agent has no leaf for the service; ``not_after`` is the end of the report
 

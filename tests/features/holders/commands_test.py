@@ -85,6 +85,15 @@ async def test_doctor_warns_of_a_closed_port(fleet, run):
     assert [check["IsWarning"] for check in await findings(run) if "db-1" in check["Result"]] == [True]
 
 
+async def test_another_protocol_is_shown_as_unverified_and_not_as_a_failure(fleet, run):
+    await fleet.checked("db-1", "db", extra={"OtherProtocol": True}, confirms=False)
+
+    (warning,) = (check for check in await findings(run) if "db-1" in check["Result"])
+    assert (warning["IsWarning"], "remove check" in warning["Remedy"]) == (True, True)
+    hosts = await run("hosts", None)
+    assert ("Not verified: db-1." in hosts, "failing" in hosts) == (True, False)
+
+
 @pytest.mark.slow
 async def test_a_blocked_revocation_is_shown_and_ends_with_0_after_the_repair(fleet, run):
     fleet.holders[0].obstacle = "CommandFailed"

@@ -8,11 +8,14 @@ import pytest_asyncio
 
 from caserver.client.post_quantum.programs import verdict_of_program
 from caserver.client.probe import Handshake
+from caserver.common.net.tls_errors import GreetsFirst
 from caserver.pki.certificates import read_first, uri_sans
 from caserver.pki.post_quantum.trial import PATH, Trial, Verdict
 from tests.contract.acl_world import put
 from tests.contract.revoking import read
 from tests.features.post_quantum.rig import able_fleet
+from tests.testkit.doubles.identities import Host
+from tests.testkit.rigs.effect_rig import CHECK, Rig
 
 ECDSA, MLDSA_65 = bytes.fromhex("0403"), bytes.fromhex("0905")
 EXPIRED, WRONG_SIGNATURE = "SSLV3_ALERT_CERTIFICATE_EXPIRED", "TLSV1_ALERT_DECRYPT_ERROR"
@@ -80,3 +83,19 @@ def test_an_offer_for_certificates_covers_the_root_but_not_the_keys_of_leaves(tr
     found = {name: verdict_of_program(program(each, for_certificates=MLDSA_65), each) for name, each in trials.items()}
 
     assert found == {"root": Verdict.ACCEPTS, "leaf": Verdict.NOT_OFFERED}
+
+
+async def test_an_agent_tries_the_names_of_the_leaf_and_takes_a_greeting_for_no_refusal(trials, tmp_path):
+    rig = Rig(tmp_path)
+    rig.host = Host("web", "db", dns_names=("api.test", "web.test"))
+    answer = program(trials["root"], schemes=ECDSA + MLDSA_65)
+
+    def shake(name, chain, key, **_):
+        shown = rig.host.identities.leaves["web" if name == "web.test" else "db"].chain_pem
+        return msgspec.structs.replace(answer(chain, key), chain=shown)
+
+    async with rig.agent(check=CHECK):
+        rig.shake = shake
+        assert rig.effects.verdict("web", trials["root"]) is Verdict.ACCEPTS
+        rig.shake = lambda *_, **__: Handshake(error=GreetsFirst())
+        assert rig.effects.verdict("web", trials["root"]) is Verdict.NO_HANDSHAKE

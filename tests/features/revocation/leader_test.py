@@ -85,6 +85,7 @@ async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_l
         ({"extra": {"Verified": False}, "configured": None}, "OlderAgent", 21),
         ({"extra": {}, "confirms": False}, "Written", 21),
         ({"extra": {"PortClosed": True}, "confirms": False}, "PortClosed", 21),
+        ({"extra": {"OtherProtocol": True}, "confirms": False}, "OtherProtocol", 21),
     ],
 )
 async def test_an_unverified_holder_is_named_and_gets_time_for_each_step(fleet, settings, reason, seconds):

@@ -243,6 +243,7 @@ EVENTS = {
     "front fails": Event(lambda world: _get_trouble(world.front, Trouble.RELOAD_FAILS)),
     "front loads nothing": Event(lambda world: _get_trouble(world.front, Trouble.RELOAD_LOADS_NOTHING)),
     "front closes its port": Event(lambda world: _get_trouble(world.front, Trouble.PORT_CLOSED)),
+    "front greets before TLS": Event(lambda world: _get_trouble(world.front, Trouble.OTHER_PROTOCOL)),
     "front drops its service": Event(lambda world: _get_trouble(world.front, Trouble.SERVICE_DROPPED)),
     "front loses its grant": Event(lambda world: _lose_grant(world.front)),
     "front goes away": Event(lambda world: _go_away(world.front)),

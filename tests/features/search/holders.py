@@ -26,10 +26,11 @@ class Trouble(Enum):
     RELOAD_FAILS = auto()
     RELOAD_LOADS_NOTHING = auto()  # and there is no check
     PORT_CLOSED = auto()  # the program may still run, on another port
+    OTHER_PROTOCOL = auto()  # so the check does not see that the reload loads nothing
     SERVICE_DROPPED = auto()  # from the settings of the agent
 
 
-_UNSEEN = (Trouble.RELOAD_LOADS_NOTHING, Trouble.PORT_CLOSED, Trouble.SERVICE_DROPPED)
+_UNSEEN = (Trouble.RELOAD_LOADS_NOTHING, Trouble.PORT_CLOSED, Trouble.OTHER_PROTOCOL, Trouble.SERVICE_DROPPED)
 
 
 @dataclass(frozen=True)
@@ -277,10 +278,11 @@ class Host(Holder):
             "Roots": [*map(tag_of_id, report.files.root_ids)],
             "Path": [*map(tag_of_id, report.files.path)],
             "Obstacle": report.obstacle,
-            "Confirmed": self.trouble is not Trouble.PORT_CLOSED,
+            "Confirmed": self.trouble not in {Trouble.PORT_CLOSED, Trouble.OTHER_PROTOCOL},
             "Verified": self.trouble not in _UNSEEN,
             "Unchecked": self.trouble in _UNSEEN,
             "PortClosed": self.trouble is Trouble.PORT_CLOSED,
+            "OtherProtocol": self.trouble is Trouble.OTHER_PROTOCOL,
         }
 
 

@@ -68,7 +68,7 @@ SITUATIONS = {
     "unverified": Situation.of(
         "",
         "revoke, leader looks, -force, front loads nothing, front closes its port, front drops its service, "
-        "front loses its grant, records are lost",
+        "front greets before TLS, front loses its grant, records are lost",
         quick=3,
         slow=4,
     ),

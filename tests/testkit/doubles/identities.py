@@ -21,8 +21,9 @@ ROOT_KEYS = ("ec-256", "ec-384", "ec-521")
 class Host:
     """A source of the identities of ``services``, on one event loop."""
 
-    def __init__(self, *services: str) -> None:
+    def __init__(self, *services: str, dns_names: tuple[str, ...] = ()) -> None:
         self.identities = Identities()
+        self._dns_names = dns_names
         self._changed = asyncio.Event()
         self._now = datetime.now(UTC)
         self._roots = [mesh.root(ROOT_KEYS[0], start=self._now)]
@@ -77,7 +78,7 @@ class Host:
     def _leaf(self, service: str) -> Leaf:
         self._leaves += 1
         order = mesh.order(service, start=self._now)
-        template = replace(order, serial=order.serial + self._leaves)
+        template = replace(order, serial=order.serial + self._leaves, dns_names=self._dns_names)
         signed = mesh.leaf(self._roots[-1], ROOT_KEYS[len(self._roots) - 1], template)
         return Leaf(
             service=service,

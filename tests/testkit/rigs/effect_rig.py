@@ -69,6 +69,7 @@ class Rig:
         self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
         self.effects.state_file = state_file if self.workload.directory else self.directory / "state"
         delivery.workloads = (self.workload,)
+        self.delivery = delivery
         work = [delivery.run(), commands.run()]
         work += [] if once else [self.effects.run(lambda _, found: setattr(self, "effect", found["web"]))]
         self.newest.update(self.host.identities)

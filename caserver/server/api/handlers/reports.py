@@ -96,6 +96,7 @@ def _note(report: Report, entry: ServiceReport) -> str:
         Note.SHUTS_DOWN: report.is_last and report.shuts_down,
         Note.NO_LEAF: _is_refused(entry),
         Note.PORT_CLOSED: entry.port_closed,
+        Note.OTHER_PROTOCOL: entry.other_protocol,
         Note.VERIFIED: entry.verified,
     }
     return next((note for note, holds in facts.items() if holds), "")

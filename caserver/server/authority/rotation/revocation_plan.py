@@ -49,6 +49,7 @@ _UNAWAITED = {
     ),
     Reason.REMOVED: "no agent serves these services any more; if a program still runs, stop it",
     Reason.PORT_CLOSED: "the port in check is closed, so nobody has seen the roots of these programs",
+    Reason.OTHER_PROTOCOL: "check cannot speak the protocol of these programs, so nobody has seen their roots",
 }
 _AT_START = (
     "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "

@@ -1,0 +1,79 @@
+"""Find the name (SNI) under which a program shows the leaf of a service. Under other names, it may serve other sites."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+
+from cryptography import x509
+from msgspec import Struct
+
+from caserver.client.leaf import Leaf
+from caserver.client.model.leaves import names_of
+from caserver.client.probe import Handshake
+from caserver.common.net.tls_errors import GreetsFirst
+from caserver.pki.certificates import read_first, uri_sans
+
+Name = str | None  # None asks for no name
+_ANY_LABEL = "caserver-check"  # in the place of a wildcard
+
+
+class Found(Struct, frozen=True):
+    """The handshake that counts, and the name in it."""
+
+    handshake: Handshake
+    name: Name
+    asked_for: str  # for the log; all names that were tried, unless one has shown a leaf of the service
+
+
+class NameSearch:
+    """Tries the names of a leaf at one address. Until the next leaf, the name that has shown the service comes first."""
+
+    def __init__(self, host: str) -> None:
+        self._host = host
+        self._last: tuple[Leaf, Name] | None = None
+
+    def find(self, leaf: Leaf, shake: Callable[[Name], Handshake]) -> Found:
+        """Return the first handshake with a leaf of this service; otherwise one with any certificate, or a failed one.
+
+        An outdated leaf ends the search, too. Clients get it under that name, whatever the program shows under others.
+        """
+        tried: dict[Name, Handshake] = {}
+        for name in self._names(leaf):
+            handshake = shake(name)
+            tried[name] = handshake
+            if _shows(handshake, leaf.spiffe_id):
+                self._last = leaf, name
+                return Found(handshake, name, _listed(name))
+            if not _may_depend_on_name(handshake):
+                return Found(handshake, name, _listed(*tried))
+        best = max(tried, key=lambda name: bool(tried[name].chain))
+        return Found(tried[best], best, _listed(*tried))
+
+    def _names(self, leaf: Leaf) -> list[Name]:
+        own = sorted(names_of(leaf), key=lambda name: (name != self._host, name.startswith("*"), name))
+        names = [name.replace("*", _ANY_LABEL) for name in (*own, self._host) if not _is_address(name)]
+        return sorted(dict.fromkeys([*names, None]), key=lambda name: (leaf, name) != self._last)
+
+
+def _shows(handshake: Handshake, spiffe_id: str) -> bool:
+    try:
+        return bool(handshake.chain) and uri_sans(read_first(handshake.chain)) == (spiffe_id,)
+    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return False
+
+
+def _may_depend_on_name(handshake: Handshake) -> bool:
+    return bool(handshake.chain) or (handshake.is_declined and not isinstance(handshake.error, GreetsFirst))
+
+
+def _listed(*names: Name) -> str:
+    return ", ".join(name or "(no name)" for name in names)
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,153 @@
+"""``check`` accuses no healthy program, and excuses no broken one."""
+
+import asyncio
+import errno
+import socket
+import ssl
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from structlog.testing import capture_logs
+
+from caserver.client.probe import Handshake
+from caserver.common.net.tls_errors import GreetsFirst
+from caserver.common.text.fields import Secret
+from caserver.host.workload.check import GRACE
+from caserver.host.workload.given import Given, given_files
+from caserver.pki.effect_report import Obstacle
+from tests.testkit.doubles.fakes import settle
+from tests.testkit.doubles.identities import Host
+from tests.testkit.rigs.effect_rig import CHECK, RELOAD, Rig
+
+NAMES = ("*.shop.test", "api.example.test", "web.mesh.internal")
+ASKED = ["api.example.test", "web.mesh.internal", "caserver-check.shop.test", None]
+OTHER_PROTOCOLS = [GreetsFirst(), ssl.SSLError("wrong version number"), ssl.SSLEOFError(), ConnectionResetError()]
+OTHER_ADDRESS = ("127.0.0.1", 3306)
+
+
+@pytest.fixture
+def rig(tmp_path):
+    made = Rig(tmp_path / "web")
+    made.host = Host("web", dns_names=NAMES)
+    return made
+
+
+def other_certificate():
+    return Handshake(Host("db").identities.leaves["db"].chain_pem)
+
+
+def serve_only(rig, names, default):
+    """Let the program show its leaf only for these names. Return a list that gets each name that is asked for."""
+    asked = []
+
+    def shake(name, *_, **__):
+        asked.append(name)
+        return Rig.shake(rig) if name in names else default
+
+    rig.shake = shake
+    return asked
+
+
+@pytest.mark.parametrize("name", ASKED[1:])
+@pytest.mark.parametrize("refusal", [None, ssl.SSLError("unrecognized name"), ConnectionResetError()])
+async def test_the_leaf_is_found_under_any_of_its_names_and_that_name_is_kept(rig, name, refusal):
+    asked = serve_only(rig, [name], Handshake(error=refusal) if refusal else other_certificate())
+    async with rig.agent(command=RELOAD, check=CHECK):
+        asked.clear()
+        assert await rig.after(60) == ("A", "A", True, None)
+    assert ({*asked}, len(rig.ran), rig.effect.verified) == ({name}, 1, True)
+
+
+async def test_an_outdated_leaf_is_not_excused_by_the_present_one_under_another_name(rig):
+    serve_only(rig, ["web.mesh.internal"], Handshake(rig.host.identities.leaves["web"].chain_pem))
+    async with rig.agent(command=RELOAD, check=CHECK):
+        with capture_logs() as logs:
+            assert (await rig.after(20, rig.host.renew))[3] == Obstacle.NOT_LOADED
+    assert [line["asked_for"] for line in logs if "outdated" in line] == ["api.example.test"]
+
+
+async def test_another_certificate_under_all_names_is_a_failure_that_lists_them(rig):
+    serve_only(rig, [], other_certificate())
+    with capture_logs() as logs:
+        async with rig.agent(command=RELOAD, check=CHECK):
+            assert rig.effect.obstacle == Obstacle.NOT_LOADED
+    assert [line["asked_for"] for line in logs if "outdated" in line] == [", ".join([*ASKED[:-1], "(no name)"])]
+
+
+@pytest.mark.parametrize("error", OTHER_PROTOCOLS)
+async def test_another_protocol_is_unverified_and_causes_no_reload(rig, error):
+    rig.is_down = True
+    rig.error = error
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert await rig.after(1, rig.rotate) == ("AB", "BA", False, None)
+        assert await rig.after(60) == ("AB", "BA", False, None)
+        assert (rig.effect.other_protocol, rig.effect.unchecked, len(rig.ran)) == (True, True, 2)
+        assert (rig.effect.verified, rig.effect.port_closed, rig.effects.has_failed("web")) == (False, False, False)
+        rig.is_down = False
+        assert await rig.after(60) == ("AB", "BA", True, None)
+        assert (rig.effect.other_protocol, rig.effect.verified) == (False, True)
+
+
+async def test_a_program_that_greets_is_seldom_disturbed(rig):
+    asked = serve_only(rig, [], Handshake(error=GreetsFirst()))
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(600)
+    assert len(asked) < 10
+
+
+async def test_a_failed_command_blocks_although_the_protocol_is_another(rig):
+    serve_only(rig, [], Handshake(error=GreetsFirst()))
+    async with rig.agent(command=RELOAD, check=CHECK):
+        rig.fails = True
+        assert await rig.after(20, rig.rotate) == ("A", "A", False, Obstacle.COMMAND_FAILED)
+        assert not rig.effect.other_protocol
+
+
+@pytest.mark.parametrize("error", [TimeoutError(), socket.gaierror(), OSError(errno.EHOSTUNREACH, "no route")])
+async def test_no_answer_is_a_failure_from_the_start(rig, error):
+    serve_only(rig, [], Handshake(error=error))
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert rig.effect.obstacle == Obstacle.CHECK_FAILED
+
+
+@pytest.mark.parametrize("error", OTHER_PROTOCOLS)
+async def test_a_handshake_that_has_worked_at_an_address_must_work_there_after_restarts(rig, error):
+    rig.error = error
+    async with rig.agent(command=RELOAD, check=CHECK):
+        rig.is_down = True
+        assert (await rig.after(40))[3] == Obstacle.CHECK_FAILED
+    for address in (CHECK, OTHER_ADDRESS, CHECK):
+        async with rig.agent(command=RELOAD, check=address):
+            assert rig.effect.obstacle == (Obstacle.CHECK_FAILED if address == CHECK else None)
+
+
+async def test_a_reload_with_other_settings_keeps_where_handshakes_have_worked(rig, tmp_path):
+    rig.error = ConnectionResetError()
+    async with rig.agent(command=RELOAD, check=CHECK, state_file=tmp_path / "state"):
+        rig.is_down = True
+        rig.effects.state_file = tmp_path / "other"
+        assert (await rig.after(20, rig.host.renew))[3] == Obstacle.CHECK_FAILED
+        rig.delivery.workloads = (replace(rig.workload, check=OTHER_ADDRESS),)
+        assert await rig.after(20, rig.host.renew) == ("A", "A", False, None)
+
+
+async def test_the_file_has_the_form_of_release_0_4_0_which_knows_no_handshakes(rig):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        (file,) = given_files(rig.workload, None)
+    released = msgspec.json.decode(file.read_bytes(), type=list[Given], dec_hook=lambda _, key: Secret(key))
+    file.write_bytes(msgspec.json.encode(released, enc_hook=Secret.reveal))
+    serve_only(rig, [], Handshake(error=GreetsFirst()))
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert (rig.effect.obstacle, rig.effect.other_protocol) == (None, True)
+
+
+async def test_a_single_run_reports_another_protocol(rig):
+    async with rig.agent(command=RELOAD):
+        serve_only(rig, [], Handshake(error=ConnectionResetError()))
+    async with rig.agent(command=RELOAD, check=CHECK, once=True):
+        looking = asyncio.create_task(rig.effects.look_once())
+        await settle()
+        await rig.clock.advance(GRACE + 2)
+        effect = (await looking)["web"]
+    assert (effect.obstacle, effect.other_protocol) == (None, True)
