@@ -398,7 +398,7 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         plan_machine_string(machine, string)
     joined = invitation is not None and string is None and _join(machine, *invitation, settings)
     former_id = joined_host(machine)
-    plan_proxy(machine, settings.access.client.proxy)
+    plan_proxy(machine, settings.access.client.proxy, has_machine_string=string is not None)
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run:
         _require_certificate(machine, service, block["directory"])

@@ -107,3 +107,16 @@ def test_a_join_string_is_refused_on_a_machine_that_joins_with_a_jwt(system, giv
     assert system.files() == files
     system.write(WORKLOAD, system.text(WORKLOAD).replace("join_file", "# join_file"))
     system.workload(given, "-dry-run", *WEB)
+
+
+def test_the_agent_gets_the_proxy_although_install_makes_no_connection(system, given, monkeypatch):
+    variables = "etc/systemd/system/caserver-workload.service.d/proxy.env"
+    monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:2")
+    monkeypatch.setenv("NO_PROXY", ".corp")
+
+    for flags in ((given, COMMAND), ()):  # a later run needs no string
+        system.workload(*flags, *WEB)
+
+        assert system.text(variables) == 'HTTPS_PROXY="http://127.0.0.1:2"\nNO_PROXY=".corp"\n'
+        assert f"EnvironmentFile=-/{variables}" in system.running
+        (system.root / variables).unlink()
