@@ -43,6 +43,7 @@ from caserver.cli.secret_files import key_ids, text_of
 from caserver.cli.workload import EXEC_FLAGS, MACHINE_FLAGS
 from caserver.client import ClientError, ClientSettings
 from caserver.commands import with_short_names
+from caserver.common.programs import directory_problem, split_command, without_values
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import read_certificates, read_text
@@ -392,7 +393,8 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
         _plan_write_access(machine, service, key, block[key])
-    machine.edit(WORKLOAD, text)
+    machine.edit(WORKLOAD, text, shown=_shown_settings(text))
+    _warn_of_relative_paths(parsed)
     _require_unit(machine, parsed.text("reload"))
     if string is not None:
         plan_machine_string(machine, string)
@@ -409,6 +411,18 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
         Directory=block.get("directory"),
         Socket=block.get("socket"),
     )
+
+
+def _shown_settings(text: str) -> str:
+    """Return workload.hcl for a dry run, without the values of variables in its commands."""
+    return re.sub(r'"((?:\\.|[^"\\\n])*)"', lambda found: f'"{without_values(found[1])}"', text.rstrip())
+
+
+def _warn_of_relative_paths(parsed: Parsed) -> None:
+    for flag in _HOST:
+        words = split_command(parsed.text(flag.name), lambda _: None) if flag.kind is Kind.COMMAND else ()
+        if words and (problem := directory_problem(words)):
+            complain(f"Warning: -{flag.name}: {problem}; correct that in {WORKLOAD}")
 
 
 def _refuse_control_characters(parsed: Parsed) -> None:

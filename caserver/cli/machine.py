@@ -194,13 +194,13 @@ class Machine:
         if self.read(path) != text:
             self.write(path, text.encode(), mode, owner, shown=shown or text.rstrip(), own=own)
 
-    def edit(self, path: str, text: str) -> None:
+    def edit(self, path: str, text: str, *, shown: str = "") -> None:
         """Plan a text that contains the former one. The file keeps its mode, and a link to it stays."""
         if not self.at(path).exists():
-            self.file(path, text)
+            self.file(path, text, shown=shown)
             return
         real = PurePath("/", self.at(path).resolve().relative_to(self.root.resolve()))
-        self.file(str(real), text, self.at(path).stat().st_mode & 0o777, own=_ANY)
+        self.file(str(real), text, self.at(path).stat().st_mode & 0o777, shown=shown, own=_ANY)
 
     def write(self, path: str, data: bytes, mode: int, owner: str, *, shown: str, own: str = "") -> None:
         """Plan to write a file whole, as ``file`` does."""

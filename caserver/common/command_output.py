@@ -17,7 +17,7 @@ from io import FileIO
 from typing import Any
 
 from caserver.common.environment import SystemClock
-from caserver.common.programs import missing_problem, start_problem
+from caserver.common.programs import directory_problem, missing_problem, start_problem
 from caserver.common.text.complaints import complaint
 
 OUTPUT_MAX = 64 << 10  # bytes; a secret that a TPM has sealed takes about 1 KiB
@@ -57,8 +57,10 @@ def run(
                 command, stdin=its_input, stdout=its_output, stderr=its_errors, start_new_session=True, **_as(user)
             )
         except OSError as exc:
-            reason = missing_problem(command[0]) or start_problem(command[0], exc.errno) or str(exc.strerror)
-            raise NoOutput(f"cannot start: {reason}") from None
+            reason = (
+                missing_problem(command[0]) or directory_problem(command[:1]) or start_problem(command[0], exc.errno)
+            )
+            raise NoOutput(f"cannot start: {reason or exc.strerror}") from None
         try:
             for each in (its_input, its_output, its_errors):
                 each.close()
@@ -68,6 +70,8 @@ def run(
             _end(process)
     if code := 0 if cause else process.returncode:
         cause = f"failed with exit code {code}" if code > 0 else f"was ended by signal {-code}"
+        if hint := directory_problem(command):
+            cause += f" ({hint})"
     if cause or not received[stdout].strip():
         raise NoOutput(cause or "printed nothing", complaint(bytes(received[stderr]), is_secret))
     return bytes(received[stdout])

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from caserver.common.text import values
+from caserver.common.text.fields import REDACTED
 from caserver.common.text.quoting import last_argument, printable
 from caserver.common.text.values import Misread, Warn
 
@@ -23,6 +24,8 @@ _EXPANSION = re.compile(r"\$\{?[A-Za-z_]\w*\}?|(?<!\S)(?:~(?=/)|#)")
 _OF_FIND = {"-exec", "-execdir", "-ok", "-okdir"}  # their command ends with ";"
 _OF_SHELL = {"cd", "exec", "exit", "export", "for", "if", "kill", "set", "source", "umask"}
 _USE_SHELL = "write sh -c 'COMMAND'"
+_VARIABLE = re.compile(r"""(?<![^\s;&|("'])([A-Za-z_]\w*)=.*""", re.DOTALL)  # only a shell knows where its value ends
+_AROUND_PATH = re.compile(r"""[\s=@<;|()"']|://""")
 _FIRST_LINE_MAX = 256  # bytes that Linux reads of it
 
 
@@ -43,7 +46,36 @@ def read_command(given: str | Sequence[str], warn: Warn, doubt: Warn = _refuse) 
 
 def missing_problem(program: str) -> str:
     """Return why this user finds no such program, with the remedy; empty if there is one."""
-    return _not_executable(program) if shutil.which(program) is None else ""
+    if shutil.which(program):
+        return ""
+    return variable_problem(program) or _not_executable(program)
+
+
+def variable_problem(program: str) -> str:
+    """Return the remedy if the first word of a command sets a variable; otherwise an empty text."""
+    found = _VARIABLE.match(program)
+    return f"the command begins with the variable {found[1]}, but no shell runs; write env in front" if found else ""
+
+
+def directory_problem(command: Sequence[str]) -> str:
+    """Return the remedy if a command that runs in / names a file of our working directory; otherwise an empty text."""
+    words = command if "/" in command[0] else command[1:]
+    is_relative = any(
+        os.path.isfile(name) and not os.path.exists(f"/{name}")  # noqa: PTH110, PTH113 - they never raise
+        for word in words
+        for name in (word, *_AROUND_PATH.split(word))
+    )
+    return "the command runs in the directory /, so give the whole path of each file" if is_relative else ""
+
+
+def without_values(word: str) -> str:
+    """Return a word of a command without the value of a variable, which may be a credential."""
+    return _VARIABLE.sub(rf"\1={REDACTED}", word)
+
+
+def shown_command(command: Sequence[str]) -> str:
+    """Return a command for a log or a message."""
+    return shlex.join(map(without_values, command))
 
 
 def split_command(given: str | Sequence[str], warn: Warn, doubt: Warn = _refuse) -> tuple[str, ...]:
@@ -71,7 +103,9 @@ def _split(text: str, warn: Warn, doubt: Warn) -> list[str]:
         raise Misread(f"cannot be split into arguments: {exc}; give a list of texts") from None
     _check_lines([joined[slice(*each.span())] for each in re.finditer(r"(?m)^.*\S.*$", bare)], warn, doubt)
     if found := _EXPANSION.search(bare.lstrip().removeprefix("~")):
-        warn(f'"{found[0]}" is passed as it is, because no shell runs; {_USE_SHELL}, or put it in single quotes')
+        is_public = any(found[0] in without_values(word) for word in words)
+        shown = found[0] if is_public else found[0][0]
+        warn(f'"{shown}" is passed as it is, because no shell runs; {_USE_SHELL}, or put it in single quotes')
     return words
 
 
@@ -95,7 +129,7 @@ def _listed(words: Sequence[str], warn: Warn) -> Sequence[str]:
     expected = () if _OF_FIND.isdisjoint(words) else (";",)
     if found := [each for each in words[1:] if _OPERATOR_ITEM.fullmatch(each) and each not in expected]:
         remedy = 'if it is no argument, write ["sh", "-c", "COMMAND"]'
-        warn(f'"{found[0]}" is passed to {words[0]} as an argument, because no shell runs; {remedy}')
+        warn(f'"{found[0]}" is passed to {without_values(words[0])} as an argument, because no shell runs; {remedy}')
     return words
 
 
@@ -115,7 +149,7 @@ def _not_executable(program: str) -> str:
             return f"{each} is not executable; run chmod +x {last_argument(each)}"
         return f"the user of the agent may not execute {each}; check its owner and mode, and the mount option noexec"
     if re.search(r"\s", program):
-        return f'there is no program "{program}"; in a list, give each argument as an item of its own'
+        return f'there is no program "{without_values(program)}"; in a list, give each argument as an item of its own'
     is_here = "/" not in program and os.path.isfile(program)  # noqa: PTH113 - never raises
     hint = f", such as {Path(program).absolute()}" if is_here else ""
     return f"there is no program {program}; give its path{hint}; it is started without a shell"

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import math
 import os
-import shlex
 import signal
 import subprocess
 import sys
@@ -24,7 +23,7 @@ import structlog
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, SystemClock
-from caserver.common.programs import start_problem
+from caserver.common.programs import shown_command, start_problem
 
 Command = tuple[str, ...]
 
@@ -124,7 +123,7 @@ class Commands:
         turn = self._clock.monotonic() + turn_in if turn_in else -math.inf
         if turn_in and turn + 1 < self._turns().get(command, math.inf):
             _log.info(
-                "command waits for its turn", service=service, command=shlex.join(command), run_after=round(turn_in)
+                "command waits for its turn", service=service, command=shown_command(command), run_after=round(turn_in)
             )
         at = self._clock.monotonic() + delay
         for each in self._reloads:
@@ -139,7 +138,9 @@ class Commands:
         now, before = self._clock.monotonic(), self._restarts.get(service)
         at = min(now + delay, before.at if before else math.inf)
         if before is None or before.change != change:
-            _log.info("roots changed", service=service, command=shlex.join(command), run_after=max(0, round(at - now)))
+            _log.info(
+                "roots changed", service=service, command=shown_command(command), run_after=max(0, round(at - now))
+            )
         self._restarts[service] = _Restart(command, change, at, done, before is not None and before.has_failed)
         self._added.set()
         self._on_change()
@@ -196,9 +197,9 @@ class Commands:
         self._free[command] = self._clock.monotonic() + PAUSE
         if problem:
             self._postpone(command, pause := backoff.next())
-            _log.warning("command failed", command=shlex.join(command), problem=problem, retry_after=pause)
+            _log.warning("command failed", command=shown_command(command), problem=problem, retry_after=pause)
             return False
-        _log.info("command succeeded", command=shlex.join(command))
+        _log.info("command succeeded", command=shown_command(command))
         self._tried.pop(command, None)
         for reload in reloads:
             reload.done()

@@ -63,11 +63,14 @@ def _command(reader: ConfigReader, fields: Fields, key: str) -> tuple[str, ...]:
 
 def command_of(given: str | Sequence[str], warn: Warn) -> tuple[str, ...]:
     """Return the words of a command; Misread. Its program may be missing: a starting server waits for it."""
-    from caserver.common.programs import split_command  # noqa: PLC0415 - only a sealed secret needs it
+    from caserver.common.programs import split_command, variable_problem  # noqa: PLC0415 - only a sealed secret needs it
 
     words = split_command(given, warn)
+    problem = variable_problem(words[0]) if words else ""
     if words and "/" in words[0] and not os.path.isabs(words[0]):  # noqa: PTH117 - a text
-        raise Misread(f"{words[0]} depends on the working directory; give the whole path")
+        raise Misread(problem or f"{words[0]} depends on the working directory; give the whole path")
+    if problem:  # a server may start without this command, such as with a plain secret
+        warn(problem)
     return words
 
 

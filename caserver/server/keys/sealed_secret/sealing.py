@@ -130,13 +130,14 @@ def _run(
     is_cancelled: Callable[[], bool] = bool,
 ) -> bytes:
     """Return the output of a command; SealFailed. ``key`` is the ID of the secret that its errors must not show."""
-    from caserver.common import command_output  # noqa: PLC0415 - only a sealed secret needs them
+    from caserver.common import command_output, programs  # noqa: PLC0415 - only a sealed secret needs them
     from caserver.server.keys.sealed_secret import users  # noqa: PLC0415
 
     user = users.service_user(sealing.data_dir)
     if os.geteuid() == 0 and (fault := users.foreign_writer(sealing.sources, user.pw_uid if user else 0)):
         raise SealFailed(f"root does not run {name}, because {fault}")
-    who = f"{name} ({words[0]}, as the user {user.pw_name})" if user else f"{name} ({words[0]})"
+    program = programs.without_values(words[0])
+    who = f"{name} ({program}, as the user {user.pw_name})" if user else f"{name} ({program})"
     try:
         return command_output.run(
             words, given, timeout=sealing.timeout, user=user, is_cancelled=is_cancelled, is_secret=partial(_has_id, key)
