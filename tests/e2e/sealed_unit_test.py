@@ -7,19 +7,20 @@ import pytest
 
 from tests.e2e.production_test import install_wheel, require_python_of_the_system
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.testkit.manual import all_compared, blocks, compare
-from tests.testkit.processes import hosts
+from tests.testkit.manual import all_compared, blocks, compare, section
+from tests.testkit.processes import hosts, netns
 from tests.testkit.processes.cluster import keygen, wait_for
 from tests.testkit.programs.openbao import ROOT_TOKEN, binary
 from tests.testkit.programs.transit import GUIDE, script
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.slow, pytest.mark.program]
 
-ADDRESS = "127.0.0.1:18200"  # in the network of the host
+ADDRESS = f"{netns.PREFIX}.2:18200"  # a second host, which outlives a reboot of the first
+ROLE = "/etc/transit-role"
 SECRET, AGENT = "/etc/caserver/cluster_secret", "/etc/caserver/conf.d/agent.hcl"
-HIDDEN = "/tmp/token"  # noqa: S108 - the user caserver can read it, but the unit has another /tmp
+HIDDEN = "/tmp/role"  # noqa: S108 - the user caserver can read it, but the unit has another /tmp
 BAO = f"BAO_ADDR=http://{ADDRESS} BAO_TOKEN={ROOT_TOKEN} bao"
-HIDE, SHOW = f"ln -sf {HIDDEN} /run/bao/token", f"cp --remove-destination {HIDDEN} /run/bao/token"
+HIDE, SHOW = f"ln -sf {HIDDEN} {ROLE}", f"cp --remove-destination {HIDDEN} {ROLE}"
 
 
 @pytest.fixture
@@ -27,16 +28,21 @@ def host(tmp_path):
     if (reason := hosts.unavailable()) is not None:
         pytest.skip(reason)
     require_python_of_the_system()
-    with hosts.booted(tmp_path / "hosts", ("ca1",)) as site:
+    with hosts.booted(tmp_path / "hosts", ("ca1", "bao")) as site:
         install_wheel(site, tmp_path / "source")
         host = site["ca1"]
-        shutil.copy(binary(), host.path("/usr/local/bin/bao"))
-        host.path("/usr/local/bin/transit").write_text(script(f"http://{ADDRESS}", "/run/bao/token"))
+        other = site["bao"]
+        shutil.copy(binary(), host.path("/opt/bao"))
+        for machine in site.values():
+            machine.path("/usr/local/bin/transit").write_text(script(f"http://{ADDRESS}", ROLE))
+            machine.run("ln -s /opt/bao /usr/local/bin; chmod 755 /usr/local/bin/{bao,transit}")
         server = f"bao server -dev -dev-no-store-token -dev-root-token-id={ROOT_TOKEN} -dev-listen-address={ADDRESS}"
-        host.run(f"chmod 755 /usr/local/bin/{{bao,transit}}; {server} > /run/bao.log 2>&1 &")
-        wait_for("OpenBao", lambda: "Root Token:" in host.path("/run/bao.log").read_text() or None)
-        host.run(f"{BAO} secrets enable transit; {BAO} write -f transit/keys/caserver")
-        host.run(f"mkdir -p /run/bao /media/safe; echo {ROOT_TOKEN} > {HIDDEN}; {SHOW}")
+        other.run(f"touch /run/bao.log; {server} > /run/bao.log 2>&1 &")
+        wait_for("OpenBao", lambda: "Root Token:" in other.path("/run/bao.log").read_text() or None)
+        for step in blocks(f"{GUIDE}#what-you-need")[0]:
+            host.run(step.replace("bao ", f"{BAO} ").replace("10.0.0.1/", f"{host.address}/"))
+        host.run(f"mkdir -p /media/safe; cp {ROLE} {HIDDEN}")
+        try_stolen_login(host, other)
         yield host
 
 
@@ -62,14 +68,38 @@ def delete_key_and_rescue(host):
     typed(host, seal, take.removeprefix("ssh root@10.0.0.1 "), "caserver backup")
 
 
+def try_stolen_login(host, thief):
+    shutil.copy(host.path(ROLE), thief.path(ROLE))
+    for _ in range(6):  # five wrong passwords would lock the servers out, too
+        assert "unauthorized by CIDR restrictions" in thief.attempt("transit open").stdout
+
+
+def reboot_and_check(host, reboot, doctor):
+    assert reboot == "reboot"
+    host.run(f"rm {HIDDEN}")
+    host.boot()
+    host.run(". cluster/admin.env")
+    wait_for("a healthy server", lambda: host.attempt(doctor).returncode == 0 or None)
+    host.run("caserver cert shop")
+    assert host.path(SECRET).read_text().startswith("sealed:")
+
+
+def restart_with_the_home_for_clouds(host):
+    (lines,) = re.findall(r"(?s)```sh\n(.+?)```", section(f"{GUIDE}#other-key-services"))
+    file = host.path("/usr/local/bin/transit")
+    file.write_text(f"#!/bin/sh\n{lines}mkdir $HOME/login || exit\n{file.read_text().replace('exec ', '')}")
+    host.run("systemctl restart caserver; caserver secret seal")
+    assert host.run("ls /dev/shm") == ""
+
+
 def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     ((init, install),) = blocks(f"{GUIDE}#start-a-new-cluster")
-    on_server, in_folder = blocks(f"{GUIDE}#seal-a-running-cluster")
+    on_server, in_folder, reboot = blocks(f"{GUIDE}#seal-a-running-cluster")
     ((doctor,),), ((unseal,),) = blocks(f"{GUIDE}#check"), blocks(f"{GUIDE}#the-way-back")
     typed(host, init)
 
     host.run(HIDE)
-    assert re.search("keeps trying: .*/run/bao/token: No such file", refusal(host, "caserver install cluster/ca1"))
+    assert re.search(f"keeps trying: .*{ROLE}: No such file", refusal(host, "caserver install cluster/ca1"))
     assert "the server has not started" in refusal(host, unseal)
     host.run(f"systemctl kill -s STOP caserver; {SHOW}")  # otherwise its next attempt may come before the command
     typed(host, install)
@@ -111,7 +141,9 @@ def test_the_guide_works_and_only_the_verdict_of_the_service_counts(host):
     delete_key_and_rescue(host)
 
     assert host.run("systemctl show -p MainPID caserver") == pid
-    host.run("systemctl restart caserver; caserver cert web; journalctl > /var/log/caserver/journal")
+    reboot_and_check(host, *reboot)
+    restart_with_the_home_for_clouds(host)
+    host.run("caserver cert web; journalctl > /var/log/caserver/journal")
     places = ("/etc/caserver", "/run/caserver-secret", "/var/lib/caserver", "/var/log/caserver", "/root/cluster")
     assert leaks(files_in(*map(host.path, places)), secret.strip(), new) == []
     all_compared("guides/sealed-secret.md#start-a-new-cluster")
