@@ -8,10 +8,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from enum import Enum
 from functools import cache
 from typing import NamedTuple
 
 _LISTING = ("list", "status")
+
+
+class System(Enum):
+    """The operating systems on which a command works."""
+
+    ANY = "any system"  # it calls servers and reads files; a flag that names a file to write still needs UNIX
+    UNIX = "Linux or macOS"  # it relies on owners and modes of files, or on signals
+    LINUX = "Linux"
 
 
 class Row(NamedTuple):
@@ -21,38 +30,40 @@ class Row(NamedTuple):
     released: str  # equal to the name if the command was never renamed; empty if the command came with 0.4.0 or later
     module: str  # below ``caserver.cli``; its ``COMMANDS`` has a command with this name
     is_listing: bool = False  # the name is a noun that lists or shows, so it also takes `list` or `show`
+    needs: System = System.ANY  # tests/e2e/other_systems_test.py tries each command
 
 
-def _kept(module: str, *names: str) -> list[Row]:
-    return [Row(name, name, module) for name in names]
+def _kept(module: str, *names: str, needs: System = System.ANY) -> list[Row]:
+    return [Row(name, name, module, needs=needs) for name in names]
 
 
-def _family(noun: str, released: str, module: str, verbs: str) -> list[Row]:
+def _family(noun: str, released: str, module: str, verbs: str, needs: System = System.ANY) -> list[Row]:
     """Return commands whose last word has stayed. The noun alone lists or shows."""
     return [
-        Row(noun if verb in _LISTING else f"{noun} {verb}", f"{released} {verb}", module, verb in _LISTING)
+        Row(noun if verb in _LISTING else f"{noun} {verb}", f"{released} {verb}", module, verb in _LISTING, needs)
         for verb in verbs.split()
     ]
 
 
 ROWS = (
     # Set up and run
-    *_kept("init", "init"),
-    *_kept("install", "install"),
-    *_kept("uninstall", "uninstall"),
-    Row("server", "agent", "agent"),
-    *_kept("agent", "validate", "keygen", "reload", "version"),
-    *_kept("workload", "workload"),
-    *_kept("signer", "signer"),
+    *_kept("init", "init", needs=System.UNIX),
+    *_kept("install", "install", needs=System.LINUX),
+    *_kept("uninstall", "uninstall", needs=System.LINUX),
+    Row("server", "agent", "agent", needs=System.LINUX),
+    *_kept("agent", "validate", needs=System.UNIX),
+    *_kept("agent", "keygen", "reload", "version"),
+    *_kept("workload", "workload", needs=System.LINUX),
+    *_kept("signer", "signer", needs=System.LINUX),
     *_kept("help", "help"),
     *_kept("completion", "completion"),
     # Look
     Row("status", "connect ca status", "ca.status"),
     Row("doctor", "connect ca doctor", "ca.doctor"),
-    Row("ui", "", "ui"),
+    Row("ui", "", "ui", needs=System.UNIX),
     Row("forecast", "connect ca forecast", "ca.forecast"),
     Row("review", "operator review", "review"),
-    *_kept("audit", "audit verify"),
+    *_kept("audit", "audit verify", needs=System.UNIX),
     # Leaves and JWT-SVIDs
     Row("cert", "connect ca leaf", "ca.connect_ca"),
     Row("sign", "connect ca sign", "ca.connect_ca"),
@@ -88,13 +99,15 @@ ROWS = (
     # Access
     *_kept("acl", "acl bootstrap", "acl enable", "acl disable"),
     *_family("tokens", "acl token", "tokens", "list create read update clone delete"),
-    *_family("tokens", "acl token", "access_repair", "replace delete-logins"),
+    *_family("tokens", "acl token", "access_repair", "replace", needs=System.UNIX),
+    *_family("tokens", "acl token", "access_repair", "delete-logins"),
     *_family("policies", "acl policy", "policies", "list create read update delete"),
     *_family("auth-methods", "acl auth-method", "login", "list create read update delete"),
     *_family("binding-rules", "acl binding-rule", "login", "list create read update delete"),
-    *_kept("login", "login", "logout"),
+    *_kept("login", "login", needs=System.UNIX),
+    *_kept("login", "logout"),
     # Servers and their data
-    Row("backup", "snapshot save", "snapshot"),
+    Row("backup", "snapshot save", "snapshot", needs=System.UNIX),
     Row("backup inspect", "snapshot inspect", "snapshot"),
     Row("restore", "snapshot restore", "snapshot"),
     Row("cluster", "operator raft list-peers", "operator", is_listing=True),
@@ -104,13 +117,14 @@ ROWS = (
     Row("cluster limits", "operator autopilot get-config", "operator", is_listing=True),
     Row("cluster https-ca", "operator keyring https-ca", "operator"),
     Row("secret", "operator keyring status", "operator", is_listing=True),
-    *_family("secret", "operator keyring", "secret_change", "change set"),
-    Row("secret import", "", "secret_import"),
-    Row("secret seal", "", "secret_seal"),
-    Row("secret unseal", "", "secret_seal"),
+    *_family("secret", "operator keyring", "secret_change", "change", needs=System.UNIX),
+    *_family("secret", "operator keyring", "secret_change", "set", needs=System.LINUX),
+    Row("secret import", "", "secret_import", needs=System.UNIX),
+    Row("secret seal", "", "secret_seal", needs=System.UNIX),
+    Row("secret unseal", "", "secret_seal", needs=System.UNIX),
     *_family("upgrade", "operator upgrade", "upgrade", "status finish"),
-    *_family("recover", "operator recover", "recover", "export import"),
-    Row("migrate", "operator migrate", "migrate"),
+    *_family("recover", "operator recover", "recover", "export import", needs=System.LINUX),
+    Row("migrate", "operator migrate", "migrate", needs=System.LINUX),
     *_kept("nodes", "members", "info"),
 )
 # Released spelling -> name, for the commands that have both.

@@ -83,6 +83,7 @@ TESTS = {
     "caserver/*revo*": "cluster/former_release*",
     "caserver/cli/causes.py": "cluster/older_server*",
     "caserver/cli/* caserver/common/* caserver/*/factory.py caserver/*/registry.py": "e2e/start_up*",
+    "caserver/commands.py caserver/cli/* caserver/client/* caserver/common/* caserver/pki/tls.py": "e2e/other_systems*",
     "caserver/cli/*init* caserver/cli/*install* caserver/cli/machine.py deploy/*.service": "e2e/production* e2e/packages*",
     "caserver/common/*": "cluster/edge* cluster/saved_files* fault/descriptors*",
     "caserver/__*__.py caserver/*/__init__.py caserver/errors.py caserver/former.py": _RELEASES,

@@ -14,13 +14,15 @@ from caserver.cli import overview
 from caserver.cli.api import CallFailed, described
 from caserver.cli.causes import for_people
 from caserver.cli.first_root import NO_TOKENS, may_lack_root, why_no_root
-from caserver.cli.flags import Command, CommandFailed, UsageError
+from caserver.cli.flags import Command, CommandFailed, Kind, Parsed, UsageError
 from caserver.cli.output import complain, listed_faults, say
 from caserver.cli.spiffe_ids import with_names
 from caserver.cli.streams import OutputFailed, flush
 from caserver.cli.style import is_released, styled
 from caserver.cli.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.client import ClientError
+from caserver.commands import System
+from caserver.common.systems import WrongSystem, require
 from caserver.errors import InvalidConfig
 
 EXIT_FAILED = 1
@@ -82,16 +84,28 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         say(overview.command_help(command.words))
         return 0
     try:
+        _require_system(command, parsed)
         return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
         complain(f"{for_people(str(exc))}\n{usage}")
     except CommandFailed as exc:
         complain(_explained(exc))
+    except WrongSystem as exc:
+        complain(f"{exc}.")
     except ClientError as exc:
         complain(described(exc))
     except InvalidConfig as exc:
         complain(listed_faults("The configuration has faults:", exc))
     return EXIT_FAILED
+
+
+def _require_system(command: Command, parsed: Parsed) -> None:
+    """Refuse before the first request, so that no server creates a secret that this machine cannot store."""
+    require(ROW_OF[command.words].needs, f"caserver {command.words}")
+    for _, group in command.flags:
+        for flag in group:
+            if flag.kind is Kind.WRITE and parsed.given.get(flag.name):
+                require(System.UNIX, f"-{flag.name}")
 
 
 def _explained(failure: CommandFailed) -> str:

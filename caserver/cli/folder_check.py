@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 from caserver.cli.flags import CommandFailed
 from caserver.cli.init_texts import CA, ENV, TOKEN
 from caserver.cli.secret_files import Folder, SecretFile, cluster_keys, id_of, new_opener, unopened
+from caserver.commands import System
+from caserver.common.systems import runs_on
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig
@@ -91,6 +93,8 @@ def _unreadable(directory: Path, error: OSError | InvalidConfig) -> Check:
 
 def _foreign_settings(folder: Folder) -> Iterator[Path]:
     """Nobody has named this folder in a flag, so a check must not run commands that another user has put there."""
+    if not runs_on(System.UNIX):  # no command runs there
+        return
     for file in folder.servers:
         for source in file.sealing.sources if file.sealing else ():
             found = source.stat()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import io
 import os
 import stat
 from collections.abc import Iterator
@@ -12,9 +13,9 @@ from typing import BinaryIO
 
 from caserver.cli.output import complain
 from caserver.common.files import IsOwn, replacing
-from caserver.common.memory_file import file_in_memory
 
 _LINKS_MAX = 40  # as the kernel
+_DESCRIPTORS = ("/dev/fd", "/proc/self/fd")  # macOS has only the first, and a container may have only the second
 
 
 def warn_of_file(text: str) -> None:
@@ -31,7 +32,7 @@ def output_file(path: Path, is_own: IsOwn, *, mode: int = 0o600) -> Iterator[Bin
         with replacing(path, mode=mode, is_own=is_own, tell=warn_of_file) as file:
             yield file
         return
-    with os.fdopen(file_in_memory("output"), "w+b") as file:  # nothing is sent after an error
+    with io.BytesIO() as file:  # nothing is sent after an error
         yield file
         file.seek(0)
         number = _descriptor(path)  # opened again, a redirected output would have an offset of its own
@@ -54,7 +55,7 @@ def is_stream(path: Path) -> bool:
 def _descriptor(path: Path) -> int | None:
     """Return the descriptor of this process to which a path leads, such as 1 for /dev/stdout."""
     for _ in range(_LINKS_MAX):
-        if path.name.isdecimal() and os.path.realpath(path.parent) == os.path.realpath("/proc/self/fd"):
+        if path.name.isdecimal() and os.path.realpath(path.parent) in map(os.path.realpath, _DESCRIPTORS):
             return int(path.name)
         if not path.is_symlink():
             break

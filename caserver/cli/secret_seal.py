@@ -35,6 +35,8 @@ from caserver.cli.secret_files import (
     unopened,
 )
 from caserver.cli.waiting import monotonic, pause
+from caserver.commands import System
+from caserver.common.systems import require
 from caserver.common.text.fields import Secret
 
 if TYPE_CHECKING:
@@ -59,6 +61,8 @@ def _convert(parsed: Parsed, environ: Mapping[str, str], *, seals: bool) -> None
         _plain_copy(parsed)
         return
     reloads = not (parsed.text("dir") or parsed.switch("no-reload"))
+    if reloads:
+        require(System.LINUX, "Without -dir, this command")
     try:
         folder = Folder.at(Path(parsed.text("dir"))) if parsed.text("dir") else None
         files = folder.files() if folder else [_of_server(parsed, environ)]

@@ -15,6 +15,7 @@ import signal
 import socket
 import stat
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
@@ -129,6 +130,8 @@ def _browser(environ: Mapping[str, str]) -> list[str]:
         return []
     # BROWSER is a list with colons. The path is always the last argument, so the placeholder is not needed.
     named = [word for word in environ.get("BROWSER", "").partition(":")[0].split() if "%s" not in word]
+    if sys.platform == "darwin":
+        return named or ["open"]
     return named or (["xdg-open"] if environ.get("DISPLAY") or environ.get("WAYLAND_DISPLAY") else [])
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import shlex
@@ -161,6 +160,8 @@ def _delete(place: Path, but: Collection[Path] = ()) -> None:
 
 def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     """CommandFailed if a server that no unit of ours has started uses the data."""
+    import fcntl  # noqa: PLC0415 - Windows lacks it, and the help loads this module
+
     try:
         with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -18,11 +18,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from caserver.commands import System
 from caserver.common.net import signs_of_life
 from caserver.common.net.host_port import host_port
 from caserver.common.net.proxy import Proxy
 from caserver.common.net.unix_socket import PATH_MAX
 from caserver.common.net.unix_socket import SCHEME as _UNIX
+from caserver.common.systems import require
 from caserver.common.text import values
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
@@ -210,6 +212,7 @@ class Client:
 
     def _over_socket(self, path: str) -> None:
         # Consul's client, too, takes CONSUL_HTTP_SSL to mean TLS inside the socket.
+        require(System.UNIX, "a Unix socket", ClientError)
         if not path or len(os.fsencode(path)) > PATH_MAX or "\0" in path:
             raise _invalid(self._settings)
         self._socket, self._https = path, self._settings.https
@@ -552,6 +555,8 @@ def _invalid(settings: ClientSettings) -> ClientError:
 def _tls_files(settings: ClientSettings) -> _TLSFiles:
     """Read the certificate and the key of the client, and the CAs."""
     cert, key = settings.client_cert, settings.client_key
+    if cert:
+        require(System.UNIX, "a client certificate", ClientError)
     try:
         if cert and not key and "PRIVATE KEY-----" in read_text(cert):
             key = cert

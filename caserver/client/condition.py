@@ -22,8 +22,8 @@ class SteadyCondition(threading.Condition):
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait for a notification; False after the timeout."""
-        if timeout is None:
-            return super().wait()
+        if timeout is None or not hasattr(select, "poll"):
+            return super().wait(timeout)
         try:
             reading, writing = os.pipe()
         except OSError:  # no file descriptor is free

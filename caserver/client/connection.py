@@ -16,7 +16,9 @@ from caserver.client.tunnel import Route
 from caserver.common.net.proxy import Proxy
 
 # The kernel asks a silent server every 10 s whether it is still there, so a long blocking query does not wait for a dead one.
-_PROBES = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
+# TCP_KEEPALIVE is the name of TCP_KEEPIDLE on macOS.
+_PROBE_OPTIONS = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
+_PROBES = {getattr(socket, name): value for name, value in _PROBE_OPTIONS.items() if hasattr(socket, name)}
 PROBED_WITHIN = 40.0  # seconds; with a shorter timeout for answers, the probes would only be traffic
 _MISMATCH = 62  # OpenSSL's code for a certificate without the wanted name
 _PIECE = 64 << 10  # bytes; files are copied in such pieces

@@ -25,7 +25,9 @@ from caserver.client.reports import OwnReporter
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state, write_state
 from caserver.client.usable import Usable
+from caserver.commands import System
 from caserver.common.environment import Clock, SystemClock
+from caserver.common.systems import require
 from caserver.common.text.values import is_spiffe_id
 from caserver.errors import InvalidRequest
 from caserver.pki import tls
@@ -89,6 +91,7 @@ class Identity:
 
         ``trust_domain`` is the only one to accept. ``state_file`` keeps certificate, key and roots for the next start.
         """
+        require(System.LINUX, "Identity", ClientError)
         given, service = service, _name(service)
         if directory:
             others = {"socket": socket, "servers": servers, "source": source, "state_file": state_file}

@@ -65,7 +65,7 @@ def run(
             for each in (its_input, its_output, its_errors):
                 each.close()
             received = {stdout: bytearray(), stderr: bytearray()}
-            cause = _exchange(process.pid, stdin, given, received, timeout, lambda: bool(signals) or is_cancelled())
+            cause = _exchange(process, stdin, given, received, timeout, lambda: bool(signals) or is_cancelled())
         finally:
             _end(process)
     if code := 0 if cause else process.returncode:
@@ -127,7 +127,7 @@ def _as(user: pwd.struct_passwd | None) -> dict[str, Any]:
 
 
 def _exchange(
-    pid: int,
+    process: subprocess.Popen[bytes],
     stdin: FileIO,
     given: bytes,
     received: dict[FileIO, bytearray],
@@ -144,8 +144,7 @@ def _exchange(
             selector.register(each, selectors.EVENT_READ, each)
         while clock.monotonic() < deadline and not is_cancelled():
             # The end of the output proves nothing: a program in the background may keep the pipe open.
-            # The process stays a zombie, so that its group keeps its number until ``_end``.
-            has_ended = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+            has_ended = _has_ended(process)
             ready = [key.data for key, _ in selector.select(0 if has_ended else _POLL)]
             if has_ended and not ready:
                 return ""
@@ -156,6 +155,13 @@ def _exchange(
             if max(map(len, received.values())) > OUTPUT_MAX:
                 return f"printed more than {OUTPUT_MAX >> 10} KiB"
     return f"did not end within {timeout:g} s"
+
+
+def _has_ended(process: subprocess.Popen[bytes]) -> bool:
+    """The process stays a zombie if possible, so that its group keeps its number until ``_end``."""
+    if not hasattr(os, "waitid"):  # macOS before Python 3.13
+        return process.poll() is not None
+    return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 
 def _send(pipe: FileIO, unsent: bytearray) -> bool:

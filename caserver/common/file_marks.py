@@ -19,7 +19,7 @@ def mark(path: Path, data: bytes) -> None:
     An extended attribute may get lost, or not exist. So a second file holds the note once something had to be set aside.
     """
     digest, note = hashlib.sha256(data).digest(), _note(path)
-    with suppress(OSError):
+    with suppress(OSError, AttributeError):  # only Linux has the function
         os.setxattr(path, _MARK, digest, follow_symlinks=False)
     with suppress(OSError):
         if os.path.lexists(note) or os.path.lexists(f"{path}{KEPT}1"):
@@ -30,7 +30,7 @@ def mark(path: Path, data: bytes) -> None:
 def is_marked(path: Path, data: bytes) -> bool:
     """Whether ``mark`` was last called with this path and ``data``."""
     notes = []
-    with suppress(OSError):
+    with suppress(OSError, AttributeError):
         notes.append(os.getxattr(path, _MARK))
     with suppress(OSError):
         notes.append(read_regular(_note(path), own=True))

@@ -7,11 +7,14 @@ Every command over HTTPS loads this module. So only the functions that read cert
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
 from collections.abc import Iterable
 
+from caserver.commands import System
 from caserver.common.memory_file import file_in_memory
+from caserver.common.systems import require, runs_on
 from caserver.common.text import forms, pem
 from caserver.common.text.fields import Secret
 
@@ -174,12 +177,35 @@ def _trust(context: ssl.SSLContext, ca_pems: Iterable[str]) -> None:
 
 
 def _load_identity(context: ssl.SSLContext, cert_chain_pem: str, key_pem: Secret) -> None:
-    clean = "".join((pem.private_key(key_pem.reveal()), *forms.certificates(cert_chain_pem)))
+    key = pem.private_key(key_pem.reveal())
+    chain = "".join(forms.certificates(cert_chain_pem))
+    if not runs_on(System.LINUX):
+        _load_through_pipe(context, chain, key)
+        return
     descriptor = file_in_memory("identity")
     with os.fdopen(descriptor, "wb") as memory:
-        memory.write(clean.encode())
+        memory.write((key + chain).encode())
         memory.flush()
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+
+
+def _load_through_pipe(context: ssl.SSLContext, chain: str, key: str) -> None:
+    """MacOS has no files in memory. A key fits into a pipe; the chain may not, but it is public."""
+    import tempfile  # noqa: PLC0415 - loads slowly
+
+    require(System.UNIX, "A handshake with a certificate")
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb"), tempfile.NamedTemporaryFile(buffering=0) as chain_file:
+        with os.fdopen(writing, "wb") as pipe:
+            os.set_blocking(writing, False)  # an oversized key must fail, not hang
+            pipe.write(key.encode())
+        chain_file.write(chain.encode())
+        try:
+            context.load_cert_chain(chain_file.name, f"/dev/fd/{reading}")
+        except OSError as exc:
+            if exc.errno == errno.ESPIPE:  # left by a harmless seek; ssl reports it in place of OpenSSL's error
+                raise ValueError("the key is invalid, or does not match the certificate") from None
+            raise
 
 
 def peer_uri(connection: ssl.SSLObject | ssl.SSLSocket) -> str | None:

@@ -18,6 +18,8 @@ from caserver.common.text.text_files import read_text
 
 def write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> None:
     """Write the named files, or none of them. One name for both gets the certificate and the key."""
+    if not (cert_out or key_out):
+        return
     if cert_out and key_out and os.path.realpath(cert_out) == os.path.realpath(key_out):
         cert_out, key = "", certificate + key
     _protect_key(cert_out)

@@ -13,7 +13,8 @@ _held: set[int] = set()  # signals that came before their handler
 def hold_reloads() -> None:
     """Keep SIGHUP for ``release_reloads``, so that it does not end a process that still starts."""
     # A handler, because child processes would inherit a blocked or ignored signal.
-    signal.signal(signal.SIGHUP, lambda number, _: _held.add(number))
+    if hasattr(signal, "SIGHUP"):  # on Windows, the command must get as far as its refusal
+        signal.signal(signal.SIGHUP, lambda number, _: _held.add(number))
 
 
 def release_reloads() -> None:

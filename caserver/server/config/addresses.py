@@ -6,7 +6,9 @@ import ipaddress
 import re
 import socket
 
+from caserver.commands import System
 from caserver.common.net.unix_socket import SCHEME
+from caserver.common.systems import require
 from caserver.common.text.fields import Fields
 from caserver.common.text.values import items
 from caserver.server.config.interfaces import expand, local_interfaces
@@ -30,6 +32,7 @@ def read_hosts(fields: Fields, key: str) -> tuple[str, ...]:
         return ()
     if "{{" in text:
         try:
+            require(System.LINUX, "a template for an address", ValueError)
             text = expand(text, local_interfaces())
         except ValueError as exc:
             fields.fault(key, str(exc), "write the address itself")

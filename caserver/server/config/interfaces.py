@@ -6,7 +6,6 @@ chains such as ``{{ GetPrivateInterfaces | include "network" "10.0.0.0/8" | attr
 
 from __future__ import annotations
 
-import fcntl
 import ipaddress
 import re
 import shlex
@@ -17,6 +16,9 @@ from functools import reduce
 from pathlib import Path
 
 from msgspec import Struct
+
+from caserver.commands import System
+from caserver.common.systems import runs_on
 
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 _SIOCGIFADDR = 0x8915
@@ -121,6 +123,10 @@ def _matches(interface: Interface, kind: str, pattern: str) -> bool:
 
 def local_interfaces() -> list[Interface]:
     """Return the addresses of this machine: the first IPv4 address of each interface, and all IPv6 addresses."""
+    if not runs_on(System.LINUX):  # no server runs here
+        return []
+    import fcntl  # noqa: PLC0415 - Windows lacks it, and the help loads this module
+
     defaults = _default_interfaces()
     found = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:

@@ -16,6 +16,8 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.commands import System
+from caserver.common.systems import require
 from caserver.common.text.fields import Secret
 from caserver.errors import Corrupt
 from caserver.server.keys.keyring import decode_secret
@@ -130,6 +132,7 @@ def _run(
     is_cancelled: Callable[[], bool] = bool,
 ) -> bytes:
     """Return the output of a command; SealFailed. ``key`` is the ID of the secret that its errors must not show."""
+    require(System.UNIX, "a sealed secret", SealFailed)
     from caserver.common import command_output, programs  # noqa: PLC0415 - only a sealed secret needs them
     from caserver.server.keys.sealed_secret import users  # noqa: PLC0415
 
