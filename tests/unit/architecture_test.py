@@ -72,6 +72,7 @@ ROOMS = {
         "file_marks",
         "files",
         "memory_file",
+        "systems",
         "telemetry",
         "net",
         "backoff",
