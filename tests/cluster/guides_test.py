@@ -193,12 +193,12 @@ def test_a_new_server_replaces_a_running_one(site):
     """``e2e/production_test.py`` also types the copy and the installation, which need SSH and systemd."""
     init, _copy, _install, add = steps("guides/servers.md#add-a-server")
     address, port = "127.0.0.4", site.servers.nodes[0].server_port
-    site.type(init, where={"10.0.0.9": address})
+    site.type(init, where={"10.0.0.8": address})
     command = dies_with_us(agent_command("server", f"-config-file={site.home}/cluster/ca4/agent.hcl"))
     with (site.home / "ca4.log").open("wb") as log, subprocess.Popen(command, stdout=log, stderr=log) as new:
         try:
             wait_for("the new server", lambda: _listens(address, port) or None)
-            site.type(add, where={"10.0.0.9": f"{address}:{port}"})
+            site.type(add, where={"10.0.0.8": f"{address}:{port}"})
             site.type(*steps("guides/servers.md#remove-a-server"))
             site.servers.node("ca2").exit_code()
             wait_for("a healthy cluster", lambda: site.type("caserver cluster || :").count(" ok ") == 3 or None)

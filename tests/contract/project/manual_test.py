@@ -188,7 +188,7 @@ def test_only_one_page_names_commits_and_former_cluster_levels():
     prose = {name: re.sub(r"(?s)```console\n.+?```", "", text) for name, text in texts.items()}  # output has other IDs
 
     assert [name for name, text in prose.items() if re.search(commit, text)] == ["releases"]
-    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[12]\b", text)} <= {"releases"}
+    assert {name for name, text in texts.items() if re.search(r"\blevel\s+[1-4]\b", text)} <= {"releases"}
 
 
 def test_every_page_that_a_message_or_a_file_names_exists():
