@@ -29,7 +29,7 @@ def open_rules(method: AuthMethod, rules: Iterable[BindingRule]) -> Iterator[Log
 
     A claim in the name of the service excludes nobody: another customer can take the name of a service as its own.
     """
-    issuer = issuer_of(method.config)
+    issuer = issuer_of(method.config.bound_issuer)
     if issuer is None or not issuer.customer_claims or _has_own_audiences(method.config, issuer):
         return
     claims = _customer_claims(method.config, issuer)
@@ -76,7 +76,7 @@ def _remedy(issuer: Issuer, claims: dict[str, str]) -> str:
 def shared_claim(method: AuthMethod) -> LoginRisk | None:
     """Return the risk of a MachineClaim that several machines or runs share."""
     claim = usual_form(method.config.machine_claim or "")
-    issuer = issuer_of(method.config)
+    issuer = issuer_of(method.config.bound_issuer)
     if not claim or issuer is None or issuer.machine_claims is None or claim in issuer.machine_claims:
         return None
     problem = (

@@ -8,11 +8,10 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.server.state.stored.login import JWTConfig
-
 _AWS = "/https:~1~1sts.amazonaws.com~1/"
 _GOOGLE = "/google/compute_engine/"
 _CIRCLE = "oidc.circleci.com/"
+_ENV0_IDS = ("organizationId", "organization", "projectId", "environmentId")
 _MICROSOFT = r"https://(sts\.windows\.net|sts\.chinacloudapi\.cn|login\.microsoftonline\.(com|us))/"
 _NAME = "[^*/:@]+"  # a whole name in an outline
 _PATH = f"{_NAME}/"
@@ -40,7 +39,6 @@ class Issuer(Struct, frozen=True, kw_only=True):
 
     name: str
     url: str  # pattern of `iss`
-    keys_url: str = ""  # if the keys are not below URL/.well-known
     # No other customer can have the same value. The best claim is first. Empty: each customer has an issuer of its own.
     customer_claims: tuple[str, ...] = ()
     customer_parts: Mapping[str, str] = {}  # claim -> pattern of the ``outlines`` that fix the customer's part of it
@@ -87,7 +85,6 @@ ISSUERS = (  # the first match counts
     Issuer(
         name="GitLab.com",
         url=r"https://gitlab\.com",
-        keys_url="https://gitlab.com/oauth/discovery/keys",
         customer_claims=(
             *("project_id", "project_path", "namespace_id", "namespace_path", "sub"),
             *("job_project_id", "job_project_path", "job_namespace_id", "job_namespace_path"),
@@ -120,12 +117,17 @@ ISSUERS = (  # the first match counts
         customer_parts={"sub": f"account:{_NAME}:"},
         machine_claims=("workflow_id",),
     ),
-    Issuer(name="Bitrise", url=r"https://token\.builds\.bitrise\.io", customer_claims=("app_slug", "workspace_slug")),
+    Issuer(
+        name="Bitrise",
+        url=r"https://token\.builds\.bitrise\.io",
+        customer_claims=("app_slug", "workspace_slug"),
+        customer_parts={"sub": f"app:{_NAME}:"},
+        machine_claims=(),  # build_number counts within one app
+    ),
     Issuer(
         name="Depot CI",
         url=r"https://identity\.depot\.dev",
-        keys_url="https://identity.depot.dev/keys",
-        customer_claims=("org_id", "repository_id", "repository", "sub"),
+        customer_claims=("org_id", "repository_id", "repository", "repository_owner_id", "sub"),
         customer_parts={"sub": rf"spiffe://identity\.depot\.dev/org/{_PATH}", "repository": _PATH},
         machine_claims=("job_id", "run_id"),
     ),
@@ -150,16 +152,18 @@ ISSUERS = (  # the first match counts
         machine_claims=(),
     ),
     Issuer(
+        name="Pulumi ESC",
+        url=r"https://api\.pulumi\.com/oidc/v2",  # here, each organization can choose any audience
+        customer_claims=tuple(
+            f"https://pulumi.com/{claim}" for claim in ("org_id", "org", "current_env_id", "root_env_id")
+        ),
+        customer_parts={"sub": f"pulumi:org:{_NAME}:"},
+        machine_claims=(),
+    ),
+    Issuer(
         name="env0",
         url=r"https://login\.app\.env0\.com",
-        customer_claims=(
-            "organizationId",
-            "organization",
-            "https://env0.com/organizationId",
-            "projectId",
-            "environmentId",
-            "sub",
-        ),
+        customer_claims=(*_ENV0_IDS, *(f"https://env0.com/{claim}" for claim in _ENV0_IDS), "sub"),
         machine_claims=("deploymentLogId", "https://env0.com/deploymentLogId"),
     ),
     Issuer(
@@ -196,7 +200,6 @@ ISSUERS = (  # the first match counts
     Issuer(
         name="Google Cloud",
         url=r"(https://)?accounts\.google\.com",
-        keys_url="https://www.googleapis.com/oauth2/v3/certs",
         customer_claims=(
             f"{_GOOGLE}project_id",
             f"{_GOOGLE}project_number",
@@ -234,7 +237,6 @@ ISSUERS = (  # the first match counts
     Issuer(
         name="Apple",
         url=r"https://(appleid|account)\.apple\.com",
-        keys_url="https://appleid.apple.com/auth/keys",
         customer_claims=("sub", "email"),
         customer_parts={"email": _DOMAIN},
     ),
@@ -282,14 +284,10 @@ ISSUERS = (  # the first match counts
 _CLOUDS = tuple(issuer for issuer in ISSUERS if issuer.cloud)
 
 
-def issuer_of(config: JWTConfig) -> Issuer | None:
-    """Return the issuer that an auth method means, in any spelling.
-
-    BoundIssuer decides if it is set, because the issuer of one customer may use the keys of the shared issuer.
-    """
-    given = (config.bound_issuer or config.jwks_url).strip().lower()
-    url = "https://" + re.sub(r"^https?://|:443(?=/|$)|(/\.well-known/|\?).*", "", given).rstrip("/")
-    return next((issuer for issuer in ISSUERS if url == issuer.keys_url or re.fullmatch(issuer.url, url)), None)
+def issuer_of(bound_issuer: str) -> Issuer | None:
+    """Return the issuer that BoundIssuer means, in any spelling. Without BoundIssuer, no JWT of a known issuer is accepted."""
+    url = "https://" + re.sub(r"^https?://|:443(?=/|$)|/\.well-known/.*", "", bound_issuer.strip().lower()).rstrip("/")
+    return next((issuer for issuer in ISSUERS if re.fullmatch(issuer.url, url)), None)
 
 
 def cloud_issuer(name: str) -> Issuer | None:

@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from caserver.pki.jws import NotVerified
+from caserver.server.acl.auth_methods import check_claims
 from caserver.server.acl.binding_rules import check_rule
 from caserver.server.acl.issuers.risks import open_rules, shared_claim
 from caserver.server.acl.issuers.table import ISSUERS
@@ -101,6 +103,8 @@ def test_the_owner_in_the_name_of_the_service_excludes_nobody():
         ("identity.depot.dev", "spiffe://identity[.]depot[.]dev/org/1/"),
         ("app.terraform.io", "organization:acme:"),
         ("api.pulumi.com/oidc", "pulumi:deploy:org:acme:"),
+        ("api.pulumi.com/oidc/v2", "pulumi:org:1:"),
+        ("token.builds.bitrise.io", "app:1:"),
         ("scalr.io", "account:acme:"),
         ("oidc.vercel.com", "owner:acme:"),
         ("oidc.deno.com", "deployment:acme/"),
@@ -117,6 +121,8 @@ def test_the_start_of_a_subject_needs_the_separator_after_the_customer(issuer, s
     [
         ("https://gitlab.com", "namespace_path matches `^acme(/.+)*$`", "ref_protected == true"),
         ("https://agent.buildkite.com", "pipeline_id == 1", "pipeline_slug == shop"),
+        ("https://token.builds.bitrise.io", 'sub == "app:1:workflow:deploy"', "repository_owner == acme"),
+        ("https://identity.depot.dev", "repository_owner_id == 1", "workflow == deploy"),
         ("https://login.app.env0.com/", "organizationId == 1", "projectName == shop"),
         (f"{MICROSOFT}/common/v2.0", "tid == 1", 'email == "a@acme.test"'),
         (f"{MICROSOFT}/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0", "oid == 1", "tid == 1"),
@@ -145,6 +151,20 @@ def test_an_audience_is_enough_only_if_the_platform_sets_it(issuer, audience):
     assert not is_open(issuer, audiences=(audience,))
     assert is_open(issuer, audiences=(audience, "caserver"))
     assert is_open(GITHUB, audiences=(audience,))
+    assert is_open("https://api.pulumi.com/oidc/v2", audiences=(audience,))
+
+
+@pytest.mark.parametrize(
+    ("issuer", "safe", "unsafe"),
+    [
+        ("https://api.pulumi.com/oidc/v2", "https://pulumi.com/org_id", "https://pulumi.com/current_env"),
+        ("https://login.app.env0.com/", "https://env0.com/organization", "https://env0.com/env0Tag"),
+        ("https://login.app.env0.com/", "https://env0.com/projectId", "https://env0.com/projectName"),
+    ],
+)
+def test_the_name_of_a_claim_can_be_a_url(issuer, safe, unsafe):
+    assert not is_open(issuer, "value.id == 1", claim_mappings={safe: "id"})
+    assert is_open(issuer, "value.id == 1", claim_mappings={unsafe: "id"})
 
 
 @pytest.mark.parametrize(
@@ -155,12 +175,18 @@ def test_an_audience_is_enough_only_if_the_platform_sets_it(issuer, audience):
         f"{GITHUB}:443",
         "gitlab.com",
         f"{GITHUB}/.well-known/openid-configuration",
-        "https://www.googleapis.com/oauth2/v3/certs",
     ],
 )
 def test_a_shared_issuer_is_known_in_each_spelling(url):
     assert is_open(url)
-    assert is_open("", jwks_url=url)
+
+
+def test_shared_keys_without_an_issuer_admit_nobody():
+    keys = f"{GITHUB}/.well-known/jwks"
+
+    with pytest.raises(NotVerified, match="set BoundIssuer"):
+        check_claims({"iss": GITHUB, "aud": "caserver", "iat": 1}, method_of("", jwks_url=keys).config, 1)
+    assert not is_open("", jwks_url=keys)
 
 
 @pytest.mark.parametrize(
@@ -190,6 +216,7 @@ def test_the_issuer_of_one_customer_needs_no_selector_even_with_shared_keys(issu
         ("https://gitlab.com", "job_id", "project_id"),
         ("https://oidc.fly.io/acme", "sub", "app_name"),
         ("https://oidc.deno.com", "", "sub"),
+        ("https://token.builds.bitrise.io", "", "sub"),
         (f"{GOOGLE}/", "/google/compute_engine/instance_id", "sub"),
     ],
 )
