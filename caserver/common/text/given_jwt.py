@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 TOKEN_MAX = 16 * 1024  # characters of a JWT
 COMPACT = re.compile(r"([\w-]+)\.([\w-]+)\.([\w-]+)", re.ASCII)
 _IN_TEXT = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]+", re.ASCII)
+_OBJECT = re.compile("e[wy]")  # base64 of "{" before a quote or a blank
 _OPAQUE = re.compile(r"""[^\s"']+""")
 
 
@@ -29,7 +30,7 @@ def read_jwt(text: str, origin: str, *, is_foreign: bool = False) -> GivenJWT:
     ``is_foreign`` is for Vault and Kubernetes, which also know other tokens: any single word stays, whatever its length.
     """
     text = text.strip()
-    is_bare = (_OPAQUE if is_foreign else COMPACT).fullmatch(text)
+    is_bare = _OPAQUE.fullmatch(text) if is_foreign else _is_bare(text)
     found = {text} if is_bare else set(_IN_TEXT.findall(text))
     if len(found) != 1:
         content = "several JWTs" if found else "no JWT" if text else "nothing"
@@ -39,3 +40,8 @@ def read_jwt(text: str, origin: str, *, is_foreign: bool = False) -> GivenJWT:
         problem = f"the JWT in {origin} has {len(token)} characters, and the limit is {TOKEN_MAX}"
         return GivenJWT(token, problem, "request fewer claims")
     return GivenJWT(token)
+
+
+def _is_bare(text: str) -> bool:
+    """Return whether a text has the form of a JWT, and is not a JWT behind a prefix such as ``token-``."""
+    return bool(COMPACT.fullmatch(text) and (_OBJECT.match(text) or not _IN_TEXT.search(text)))

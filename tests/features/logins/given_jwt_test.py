@@ -5,7 +5,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from caserver.client.client import UnexpectedResponse
+from caserver.client.client import ClientError, UnexpectedResponse
 from caserver.client.login import AuthMethodLogin
 from caserver.common.environment import SystemClock
 from caserver.host.signer.https import HTTPS
@@ -56,7 +56,7 @@ async def test_all_places_find_the_same_jwt(server, tmp_path, content, jwt):
     file.write_bytes(content)
 
     assert log_in(server, file) == 0
-    assert json.loads(server.asked[-1].body)["BearerToken"] == jwt
+    assert json.loads(server.asked[-1].body) == {"AuthMethod": "ci", "BearerToken": jwt}
     assert AuthMethodLogin("ci", file).members()["BearerToken"] == jwt
     assert jwt_of(file) == jwt_of(("cat", str(file))) == jwt
     assert await token_of_signer(file) == jwt
@@ -86,3 +86,21 @@ def test_a_failed_login_names_the_file_without_one_jwt(server, tmp_path, capsys,
     for message in (str(refusal.value), capsys.readouterr().err):
         assert f"{rig.jwt} {cause}" in message
         assert "s3cret" not in message
+
+
+@pytest.mark.parametrize("prefix", ["jwt_", "token-", "t"])
+def test_a_machine_finds_its_jwt_behind_a_prefix(prefix):
+    assert jwt_of(("echo", f"{prefix}{JWT}")) == JWT
+
+
+def test_an_object_inside_the_header_does_not_begin_the_jwt():
+    jwt = f"eyAiandrIjogeyJrIjoxfX0.{JWT.partition('.')[2]}"  # { "jwk": {"k":1}}
+
+    assert jwt_of(("echo", jwt)) == jwt
+
+
+def test_an_empty_file_is_named_as_empty(tmp_path):
+    (tmp_path / "jwt").write_text("\n")
+
+    with pytest.raises(ClientError, match="has nothing"):
+        jwt_of(tmp_path / "jwt")
