@@ -177,7 +177,7 @@ def _check_times(claims: Mapping[str, object], config: JWTConfig, now: float) ->
         if now > max(starts[latest], 0.0) + life + skew:
             raise NotVerified(
                 f"it has no exp, so it counted for only {life:.0f} s after its {latest}; "
-                "give it a lifetime, such as ttl in Nomad, or raise ExpirationLeeway"
+                "give it a lifetime, such as ttl in Nomad, or raise ExpirationLeeway, which is in nanoseconds"
             )
     elif now > ends + skew:
         is_reversed = latest and ends < starts[latest]
@@ -185,7 +185,7 @@ def _check_times(claims: Mapping[str, object], config: JWTConfig, now: float) ->
     elif not latest and now < ends - (life := _leeway(config.not_before_leeway, _MISSING_TIME)) - skew:
         raise NotVerified(
             f"it has neither iat nor nbf, so it counts for only {life:.0f} s before its exp; "
-            "let the issuer add iat, or raise NotBeforeLeeway"
+            "let the issuer add iat, or raise NotBeforeLeeway, which is in nanoseconds"
         )
     if latest and now < starts[latest] - skew:
         hint = (

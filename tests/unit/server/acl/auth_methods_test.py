@@ -143,9 +143,9 @@ def test_a_claim_is_a_short_text_or_a_whole_number():
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"exp": None}, "it has no exp, so it counted for only 150 s"),
+        ({"exp": None}, "it has no exp, so it counted for only 150 s.*ExpirationLeeway, which is in nanoseconds"),
         ({"exp": None, "iat": None}, "neither exp, iat nor nbf"),
-        ({"iat": None}, "neither iat nor nbf, so it counts for only 150 s before its exp"),
+        ({"iat": None}, "neither iat nor nbf, so it counts for only 150 s before its exp.*in nanoseconds"),
         ({"exp": 1500}, "it has expired"),
         ({"exp": 300}, "its exp is before its iat"),
         ({"exp": "9000"}, "its exp is not a number"),
