@@ -53,7 +53,9 @@ _INITIALISMS = {
 UNMARSHAL = "Bad request: Request decode failed: "
 REF = "#/components/schemas/{name}"  # of a document in the OpenAPI document
 
-DURATION = r"^([-+]?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h|d|y) ?)+|[-+]?0)$"
+_NUMBER = r"[0-9]+(\.[0-9]*)?|\.[0-9]+"
+_UNIT = "(ns|us|µs|ms|s|m|h|d|y)"
+DURATION = f"^[-+]?(({_NUMBER}){_UNIT}(( ?{_NUMBER}){_UNIT})*|0)$"  # a space only before a digit
 
 PEM = Annotated[str, Meta(description="PEM")]
 UUID = Annotated[str, Meta(extra_json_schema={"format": "uuid"})]

@@ -45,6 +45,13 @@ def test_other_texts_stay(given):
     assert go_spelling(given) == given
 
 
+@pytest.mark.parametrize("given", ["1d ", " 1d", "1d .5h", "1d  1h"])
+def test_the_schema_allows_no_space_that_the_servers_refuse(given):
+    with pytest.raises(ValueError, match="time: "):
+        go_duration(given)
+    assert not re.match(DURATION, given)
+
+
 def test_the_configuration_is_stored_and_forwarded_in_hours():
     formats = config_formats({}, None)
     body = json.dumps({"Provider": "consul", "Config": IN_DAYS})
