@@ -197,6 +197,15 @@ def test_a_missing_ca_file_is_a_client_error(tmp_path: Path) -> None:
         Client(ClientSettings(address="https://127.0.0.1:1", ca_file=tmp_path / "none.pem")).call("GET", ROOTS)
 
 
+def test_a_tls_error_about_a_damaged_certificate_has_the_cause() -> None:
+    damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+
+    with pytest.raises(ClientError) as caught:
+        Client(ClientSettings(address="https://127.0.0.1:1", ca_pems=(damaged,))).call("GET", ROOTS)
+
+    assert f"cannot set up TLS: {caught.value.__cause__}" in str(caught.value)
+
+
 def test_tls_names_are_verified_against_the_given_ca(tmp_path: Path) -> None:
     ca, context = _authority(tmp_path)
     with socket.create_server(("127.0.0.1", 0)) as listener, _answering(listener, context) as port:

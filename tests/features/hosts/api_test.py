@@ -18,6 +18,7 @@ from caserver.client.login import HostLogin, Login
 from caserver.common.text.times import format_time
 from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
+from caserver.server.internode.releases import Release
 from caserver.server.state.stored.commands import SetHost
 from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
 from tests.contract.world import Response, World
@@ -341,3 +342,10 @@ async def test_a_search_finds_an_id_only_by_a_long_part():
         answers = [await get(world, f"/v1/acl/hosts/status?search={each}") for each in (letters, host["ID"][:8], "zo")]
 
     assert [json.loads(each.text)["Matched"] for each in answers] == [0, 1, 1]
+
+
+async def test_only_a_join_token_for_several_hosts_needs_level_3():
+    async with guarded(dev=False, node="n2", releases={"n1": Release("0.2.0", 2)}) as mixed:
+        answers = [await put(mixed, "/v1/acl/join-token", {"Services": ["web"], "Uses": uses}) for uses in (1, 2)]
+
+    assert [answer.status for answer in answers] == [200, 409]

@@ -82,3 +82,4 @@ async def test_a_caller_without_acl_read_learns_neither_rule_nor_issuer(world, w
     verdict = json.dumps(read(await world.fetch("GET", "/v1/operator/checks", {"X-Consul-Token": token["SecretID"]})))
 
     assert [text in verdict for text in ("BindingRuleOpen", rule["ID"], "GitHub")] == [True, False, False]
+    assert "with acl:read names it" in verdict

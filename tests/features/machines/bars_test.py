@@ -408,6 +408,14 @@ async def test_a_machine_without_a_host_and_a_subject_are_barred_by_their_values
     assert [await has_access(world, token), await ways_in(world, "vm-2")] == [False, [200] * 3]
 
 
+async def test_a_bar_by_value_holds_for_each_spelling_of_the_claim(world):
+    read(await put_method(world, MachineClaim="/sub"))
+
+    read(await add_bar(world, "vm-1"))
+
+    assert "has barred" in (await join(world, jwt_of(world, sub="vm-1"))).text
+
+
 async def test_a_machine_that_is_barred_again_by_its_value_keeps_its_name(world):
     read(await delete(world, f"host/{(await joined(world))[2].id}"))
     await readmit(world)

@@ -18,10 +18,11 @@ from tests.testkit.seeds import seeded
         ("^a|b$", "a* *b"),
         (r"(?i)\Aa\.b[.]c.d\z", "a.b.c*d"),
         (r"^a[]|)][[:alpha:]|]\x41\pL\p{Greek}\101b$", "a*b"),
+        ("^a.*b$", "a*b"),
         ("(?m)^a$", "*"),
         ("(" * 500 + "a" + ")" * 500, "*a*"),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_an_outline_has_the_fixed_parts(pattern, outlines):
     assert outlines_of_pattern(pattern) == set(outlines.split())
