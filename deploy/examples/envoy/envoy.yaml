@@ -11,6 +11,7 @@ static_resources:
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
           require_client_certificate: true
+          disable_stateless_session_resumption: true  # a session ticket could admit a revoked client
           common_tls_context:
             tls_certificate_sds_secret_configs:
             - name: default  # the service of the user that runs Envoy

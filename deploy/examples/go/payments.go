@@ -37,6 +37,8 @@ func fromFiles(*tls.ClientHelloInfo) (*tls.Config, error) {
 		ClientAuth:       tls.RequireAndVerifyClientCert,
 		ClientCAs:        roots,
 		VerifyConnection: only("spiffe://" + own.URIs[0].Host + "/ns/default/dc/dc1/svc/shop"),
+		// Some versions of Go resume the session of a revoked client, although its root is gone (CVE-2025-68121).
+		SessionTicketsDisabled: true,
 	}, nil
 }
 
