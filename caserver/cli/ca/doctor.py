@@ -60,7 +60,7 @@ def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
 
     headers, bundle, now = checkup.roots.headers, checkup.bundle(), checkup.now
     if parsed.text("trial"):
-        return [_check_trial(parsed, api, has_mldsa_root=checkup.has_mldsa_root)]
+        return _check_trial(parsed, api, has_mldsa_root=checkup.has_mldsa_root)
     if parsed.text("tls"):
         return _check_service(parsed, key, _with_distrusted(api, bundle), now, has_mldsa_root=checkup.has_mldsa_root)
     if parsed.text("cert"):
@@ -81,13 +81,13 @@ def _check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     )
 
 
-def _check_trial(parsed: Parsed, api: API, *, has_mldsa_root: bool) -> Check:
-    from caserver.cli.ca.doctor_trial import check_trial, fetch_trial  # noqa: PLC0415 - as above
+def _check_trial(parsed: Parsed, api: API, *, has_mldsa_root: bool) -> list[Check]:
+    from caserver.cli.ca.doctor_trial import WARNINGS, check_trial, fetch_trial  # noqa: PLC0415 - as above
 
     probe, leaf = _probe(parsed), parsed.text("trial-leaf")
     trial = fetch_trial(api, parsed.text("trial"), "" if leaf == CLASSICAL else leaf)
     explain = partial(_check_failure, has_mldsa_root=has_mldsa_root)
-    return check_trial(partial(_shake, parsed, probe), trial, parsed.text("tls"), explain)
+    return [check_trial(partial(_shake, parsed, probe), trial, parsed.text("tls"), explain), *WARNINGS]
 
 
 def _granted_names(api: API) -> dict[str, list[str]]:

@@ -12,7 +12,7 @@ from caserver.client.post_quantum.programs import Shake, verdict_of_program
 from caserver.pki.checks import Check
 from caserver.pki.post_quantum.library import own_library
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, NEWER_LIBRARY
-from caserver.pki.post_quantum.trial import DOUBTS, PATH, REFUSALS, Trial, TrialAnswer, Verdict
+from caserver.pki.post_quantum.trial import DOUBTS, PATH, REFUSALS, UNTRIED, Trial, TrialAnswer, Verdict
 
 if TYPE_CHECKING:
     from caserver.cli.api import API
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 _NAME = "trial"
 _FAILURE = "Error making the chains of the trial"
+WARNINGS = tuple(Check("not tried", problem, remedy, is_warning=True) for problem, remedy in UNTRIED.items())
 
 
 def fetch_trial(api: API, root: str, leaf: str) -> Trial:

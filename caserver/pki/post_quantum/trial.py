@@ -58,13 +58,20 @@ class Verdict(StrEnum):
 Judge = Callable[[str, Trial], Verdict]  # gets a service; it may take some seconds
 REFUSALS = {
     Verdict.REFUSES: "the program refuses the chain",
-    Verdict.NOT_OFFERED: "the program does not offer this algorithm in TLS 1.3; Envoy needs it in signature_algorithms",
+    Verdict.NOT_OFFERED: (
+        "the program does not offer this algorithm in TLS 1.3; its TLS library is too old, or its settings leave it out"
+    ),
     Verdict.OLD_LIBRARY: "the Python of its agent or Identity has an OpenSSL without ML-DSA",
 }
 DOUBTS = {
     Verdict.NO_CHECK: "its agent has no `check` for it",
     Verdict.NO_REQUEST: "the program asks for no client certificate",
     Verdict.NO_HANDSHAKE: "no TLS handshake at the address in `check` shows its leaf",
+}
+# Failures after the handshake, which no trial sees, and their remedies.
+UNTRIED = {
+    "password logins to PostgreSQL fail below an ML-DSA root": "give its clients channel_binding=disable, or a login by certificate",
+    "a certificate in an HTTP header can exceed the usual limit of 8 KiB": "let proxies pass only the name of the client",
 }
 
 

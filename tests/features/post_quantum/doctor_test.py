@@ -69,6 +69,7 @@ async def test_a_trial_finds_out_whether_the_library_of_a_program_has_mldsa(flee
     expected = f"OK trial {address} accepts" if has_mldsa() else f"FAIL trial {address} refuses"
     assert line.startswith(f"{expected} chains with an mldsa-44 root{'' if leaf == 'ec' else ' and mldsa-44 leaves'}")
     assert (KNOWN_VERSIONS in text, fleet.state) == (not has_mldsa(), before)
+    assert (text.count("channel_binding=disable"), text.count("HTTP header")) == (1, 1)
 
 
 async def test_a_program_that_gives_no_evidence_is_unchecked(fleet, run):

@@ -73,6 +73,15 @@ async def test_a_refusal_names_the_service_and_changes_nothing(fleet, verdict, q
     assert decisive(fleet.state) == before
 
 
+@pytest.mark.parametrize("verdict", ["Accepts", "NotOffered"])
+async def test_the_result_warns_of_failures_beyond_the_handshake(fleet, verdict):
+    await fleet.agent("db-1", "db")
+
+    text = (await configure(fleet, MLDSA, "", {"db": verdict})).text
+
+    assert (text.count("channel_binding=disable"), text.count("HTTP header"), text.count("Envoy")) == (1, 1, 0)
+
+
 async def test_one_refusing_holder_outweighs_the_others_of_its_service(fleet):
     _, old = await fleet.agent("web-1"), await fleet.agent("web-2")
 

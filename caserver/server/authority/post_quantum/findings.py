@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
-from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, Verdict
+from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, UNTRIED, Verdict
 from caserver.server.authority.post_quantum.rules import Question
 from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process
@@ -117,7 +117,7 @@ def lines(result: TrialResult) -> list[str]:
         found += (f"  {title:11}{_line(each)}" for each in findings[:_LINES_MAX])
         if len(findings) > _LINES_MAX:
             found.append(f"  {title:11}{len(findings) - _LINES_MAX} more; -dry-run -format=json lists all")
-    return found
+    return found + [f"  warning    {problem}; {remedy}" for problem, remedy in UNTRIED.items()]
 
 
 def _line(finding: TrialFinding) -> str:
