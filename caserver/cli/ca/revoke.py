@@ -198,7 +198,7 @@ COMMANDS = (
         "The repetition of a blocked command only gets its result, and says so; after a further theft, run it once more. "
         "A machine that has joined with a JWT stays barred until `caserver readmit`. "
         "If several hosts or tokens were stolen, delete all but one first: one revocation ends the leaves of all of them.\n\n"
-        "The command cannot close open connections, and cannot reach programs that do not reload their roots. Below your "
+        "The command cannot end open connections or TLS sessions, and cannot reach programs that do not reload their roots. Below your "
         "company's root or with Vault, the root stays: the thief gets no new leaves, and the command says when the stolen "
         "leaves expire. The exit code is 1 while the revocation is unfinished.",
         example="caserver revoke -host=web-1",

@@ -16,6 +16,9 @@ UNFINISHED = "The revocation may be unfinished; repeat the command"
 AT_START = "programs that read roots only at their start"
 _OPEN = "connections that are open stay open"
 _FROM_LOGIN = "the token comes from a login"  # last, because the thief may be back already
+_SESSIONS = (
+    "TLS sessions can stay valid, too; if a program reads ticket keys from a file, replace them before the restart"
+)
 # The verbs in the steps of a report.
 _VERB = re.compile(r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|Block|eras)e?(?= )")
 _ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
@@ -51,7 +54,7 @@ class Narrator:
                 continue
             self.warnings.append(text)
             if text.startswith((_OPEN, AT_START, _FROM_LOGIN)) and not is_released():
-                self.postponed.append(text)
+                self.postponed.append(with_sessions(text))
             else:
                 self._tell(warning(escaped(text)))
 
@@ -89,6 +92,11 @@ class Narrator:
             self._advised.update((command, name, cluster) for name in new)
             if new and not is_first:
                 self._tell(f"Also restart:\n{command} {' '.join(new)}{cluster}")
+
+
+def with_sessions(text: str) -> str:
+    """Add TLS sessions to the warning about open connections. JSON and the released spelling must keep their sentence."""
+    return f"{text}. {_SESSIONS}" if text.startswith(_OPEN) and not is_released() else text
 
 
 def _done(step: str) -> str:

@@ -9,13 +9,12 @@ import re
 
 from caserver.cli.ca.blockers import Retry, revocation_blockers, ways_past
 from caserver.cli.ca.holders import BEHIND, Report, awaited_count, counts, left_out, listed, named, without_repeats
-from caserver.cli.ca.revoke_narrator import AT_START, is_withdrawn
+from caserver.cli.ca.revoke_narrator import AT_START, is_withdrawn, with_sessions
 from caserver.cli.colour import Colour, paint
 from caserver.cli.output import counted, warning
 from caserver.cli.style import is_released
 
-_UNSEEN = ("Unable", "HoldersBehind", "Unknown")  # holders that the count of unchecked ones does not cover
-_UNCONFIRMED = ("Unchecked", "Written", *_UNSEEN)
+_UNCONFIRMED = ("Unchecked", "Written", "Unable", "HoldersBehind", "Unknown")
 _RESERVATIONS = ("Behind", "Unknown", "ValidUntil", "IsRepetition")
 _REPEATED = (
     "This run has revoked nothing new. The revocation that an earlier run began has this result:\n{}\n"
@@ -32,8 +31,7 @@ _UNCHECKED = (
 )
 _RESTART = (
     "for {}, no check has seen that the program dropped the old root.\n"
-    "         To be sure, restart such programs. etcd and Mosquitto, for example, read roots only at their\n"
-    "         start: until then they accept the stolen leaves, and reject new ones. See: caserver help stolen-host"
+    "         To be sure, restart such programs. See: caserver help stolen-host"
 )
 
 
@@ -99,8 +97,7 @@ def _last_warnings(report: Report, postponed: list[str]) -> list[str]:
     if "Unverified" in report:
         return postponed if report["Unverified"]["Total"] else others
     if unchecked := report.get("Unchecked"):
-        kept = postponed if any(report[kind] for kind in _UNSEEN) else others
-        return [*kept, _RESTART.format(counted(unchecked, "holder"))]
+        return [*postponed, _RESTART.format(counted(unchecked, "holder"))]
     return others if _are_all_verified(report) else postponed
 
 
@@ -180,4 +177,8 @@ def _pods(report: Report) -> list[str]:
 
 
 def _warnings(report: Report) -> list[str]:
-    return ["\n".join(["Warnings:", *(f"  {each}" for each in report["Warnings"])])] if report["Warnings"] else []
+    return (
+        ["\n".join(["Warnings:", *(f"  {with_sessions(text)}" for text in report["Warnings"])])]
+        if report["Warnings"]
+        else []
+    )

@@ -136,6 +136,20 @@ async def test_revoke_gives_other_programs_the_time_of_a_refresh_hint(net):
     assert any("eu.example confirm nothing" in each for each in report["Warnings"])
 
 
+@pytest.mark.parametrize("is_partner", [True, False])
+async def test_revoke_warns_once_of_a_program_that_fetches_our_bundle(net, is_partner):
+    us = await net.cluster("us")
+    serve(net, document(EU))
+    if is_partner:
+        read(await us.add(**WEB))
+    await us.host("web-1")
+    read(await get(us.world, "/.well-known/spiffe-bundle", token=""))
+
+    report = read(await us.ask({"service": "web"}))
+
+    assert str(report["Warnings"]).count("confirm nothing") == 1
+
+
 @asynccontextmanager
 async def endpoint(context, text):
     """Serve a bundle over real TLS; ``/moved`` redirects to it, and ``/plain`` to HTTP."""

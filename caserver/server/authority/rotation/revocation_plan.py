@@ -29,7 +29,7 @@ from caserver.server.state.views.contacts import successors
 from caserver.server.state.views.hosts import find_host, host_title
 from caserver.server.state.views.key_fates import key_warnings
 from caserver.server.state.views.lifecycle import is_replaceable
-from caserver.server.state.views.partner_views import READERS, revocation_warnings
+from caserver.server.state.views.partner_views import reader_warnings, revocation_warnings
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
@@ -202,14 +202,16 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
     return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
 
 
-def blind_spots(verdict: Verdict, census: Census, going: Sequence[RootID], *, has_details: bool) -> list[str]:
+def blind_spots(
+    state: CAState, verdict: Verdict, census: Census, going: Sequence[RootID], *, has_details: bool
+) -> list[str]:
     """Say what the holders cannot confirm. ``has_details``: the caller shows the lists of unverified holders itself."""
     evidence = verdict.evidence
     has_unseen = evidence.has_unseen or not evidence.reporting_hosts
     found = [_UNSEEN] if has_unseen else []
     found += [_AT_START] if has_unseen or evidence.unverified or evidence.behind else []
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
-    found += [READERS] if verdict.has_readers else []
+    found += reader_warnings(state) if verdict.has_readers else []
     deleted = census.deleted_under(going)
     if barred := sorted(printable(owner.account) for owner in deleted if owner.kind is Kind.LOGIN):
         found.append(

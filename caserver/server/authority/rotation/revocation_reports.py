@@ -162,7 +162,7 @@ class Observer:
     ) -> RevocationReport:
         pod_leaves = self._pod_leaves(state)
         pods = pods_ending_with(state, pod_leaves, going, epoch_seconds(self._clock))
-        unseen = plans.blind_spots(verdict, census, going, has_details=course_of(state) is not None)
+        unseen = plans.blind_spots(state, verdict, census, going, has_details=course_of(state) is not None)
         warnings = [*report.warnings, *plans.later_deletions(state, census), *unseen, *departure_warnings(state)]
         if pod_leaves:
             warnings.append(OLD_ROOTS)

@@ -150,6 +150,11 @@ def _unconfirmed_withdrawal(state: CAState) -> Iterator[str]:
         )
 
 
+def reader_warnings(state: CAState) -> list[str]:
+    """Warn of the programs that fetch our bundle, unless the warning about partners that confirm nothing covers them."""
+    return [] if any(partner.remote is None and may_poll(partner) for partner in partners_of(state)) else [READERS]
+
+
 def revocation_warnings(state: CAState) -> Iterator[str]:
     """Say what a revocation cannot see at partners. Those that it waits for are listed as holders."""
     yield from _unconfirmed_withdrawal(state)

@@ -392,6 +392,7 @@ Warning: tell your partner
         ({"Unchecked": 2}, False, True),
         ({"Unchecked": 2, "Written": 2}, False, True),
         ({"Unable": 1}, False, True),
+        ({"Unchecked": 2, "Unable": 1}, False, True),
         ({"Unknown": "x"}, False, True),
     ],
 )
@@ -404,6 +405,7 @@ def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure
     assert (code, before) == (0, "Distrusted the root aa:aa:aa:aa, and erased its key.\nWarning: act now\n\n")
     assert result.startswith(" Services refuse the stolen leaves.\n") == is_sure
     assert (result.count(OPEN), result.count("Mosquitto"), result.count("act now")) == (1, restarts, 0)
+    assert (result.count("TLS sessions"), result.count("ticket keys")) == (1, 1)
 
 
 def test_an_unfinished_revocation_exits_with_1(server):
