@@ -67,10 +67,10 @@ TESTS = {
     "caserver/server/ui/* caserver/*/page_files.py caserver/cli/ui* caserver/cli/failover.py": "e2e/page* e2e/ui_*",
     "caserver/*backup* caserver/*snapshot* caserver/*restor*": _BACKUPS,
     "caserver/*federation* caserver/*partner* caserver/*jwt* caserver/*bundle*": _PARTNERS,
-    "caserver/*post?quantum* caserver/client/probe.py scripts/new-openssl": "features/post_quantum e2e/post_quantum*",
+    "caserver/*post?quantum* caserver/client/probe.py scripts/new-openssl": "features/post_quantum e2e/post_quantum* e2e/examples*",
     "caserver/host/signer/* caserver/*pod*": _PODS,
     "caserver/host/workload/*": f"{_MESH} features/holders cluster/workload* cluster/join* fault/mesh* e2e/check* e2e/examples*",
-    "caserver/client/*": f"{_MESH} cluster/workload* e2e/python_examples* e2e/fortnight*",
+    "caserver/client/*": f"{_MESH} cluster/workload* e2e/examples* e2e/fortnight*",
     "caserver/*post_quantum* caserver/client/* caserver/host/workload/*": (
         "sim/mesh/post_quantum features/post_quantum/hosts*"
     ),
@@ -90,7 +90,7 @@ TESTS = {
     "caserver/docs/*": "cluster/manual* cluster/guides* cluster/tutorial* cluster/runbooks* e2e/production*",
     "README.md": "cluster/tutorial*",
     "caserver/docs/runbooks/* deploy/monitoring/*": "fault/drill* contract/project/monitoring*",
-    "deploy/examples/*": "e2e/production* e2e/examples* e2e/python_examples* e2e/partner_examples*",
+    "deploy/examples/*": "e2e/production* e2e/examples* e2e/partner_examples*",
     "deploy/* configs/* scripts/*": "contract/project",
     "tests/conftest.py": "*",
     "scripts/bench*": "e2e/bench* unit/scripts",

@@ -26,6 +26,7 @@ from cryptography import x509
 
 from caserver.pki.certificates import load_certificate
 from tests.testkit.doubles.scripted_tcp import serving
+from tests.testkit.manual import page
 from tests.testkit.processes.cluster import LOOPBACK, ROOT, Node, free_ports, give_back, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
 
@@ -70,12 +71,18 @@ _WINDOW = re.compile(rb"(X-Caserver-Reissue-Window: )[0-9]+")
 class Machine:
     """A directory that stands for a host, and the programs that run there. As a context manager it ends them."""
 
-    def __init__(self, servers: Sequence[str], texts: Mapping[str, str] | None = None, address: str = LOOPBACK) -> None:
+    def __init__(
+        self,
+        servers: Sequence[str],
+        texts: Mapping[str, str] | None = None,
+        address: str = LOOPBACK,
+        ports: Sequence[int] = PORTS,
+    ) -> None:
         """``servers`` are addresses of the CA. ``texts`` replace more texts of the examples."""
         self.address = address
         self.directory = Path(tempfile.mkdtemp(prefix="caserver-machine-"))
         self.directory.chmod(0o755)  # some programs have users of their own
-        self._ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
+        self._ports = dict(zip(ports, free_ports(len(ports)), strict=True))
         self._texts = {
             "/run/caserver": f"{self.directory}/run",
             "/etc/nginx": f"{self.directory}",
@@ -98,6 +105,7 @@ class Machine:
         }
         self.environ = dict[str, str]()  # more variables for its programs
         self._programs = list[subprocess.Popen[bytes]]()
+        self._newest = dict[str, subprocess.Popen[bytes]]()  # by name
         for name in ("bin", "conf.d", "run"):
             (self.directory / name).mkdir()
         for example in filter(Path.is_file, EXAMPLES.rglob("*")):
@@ -158,7 +166,12 @@ class Machine:
                 env={**(os.environ if environ is None else environ), **self.environ},
             )
         self._programs.append(program)
+        self._newest[name] = program
         return program
+
+    def stop(self, name: str) -> None:
+        self._newest[name].terminate()
+        self._newest[name].wait(ENDS_WITHIN)
 
     def run_unit(self, name: str, reload: str, *command: str | Path, user: str = "root") -> None:
         """Start a program that gets the signal ``reload`` from ``systemctl reload``, once it can take it."""
@@ -235,6 +248,17 @@ def run_java(machine: Machine, service: str, port: int, backend: int) -> None:
     """Start a proxy in Java that takes mutual TLS, with the newest files of a service."""
     source = ROOT / "tests/testkit/trials/fortnight/Peer.java"
     machine.run("java", "java", *JAVA_OPTIONS, source, "server", machine.files(service), str(port), str(backend))
+
+
+def offer_mldsa_in_envoy(machine: Machine) -> None:
+    """Add the lines of the guide to the configuration."""
+    (parameters,) = re.findall(r"(?s)```yaml\n(.+?)```", page("guides/post-quantum.md"))
+    file = machine.example("envoy/envoy.yaml")
+
+    def with_parameters(found: re.Match[str]) -> str:
+        return found[0] + "".join(f"{found[1]}  {line}\n" for line in parameters.splitlines())
+
+    file.write_text(re.sub(r"( +)common_tls_context:\n", with_parameters, file.read_text()))
 
 
 def run_envoy(machine: Machine) -> None:

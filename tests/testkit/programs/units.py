@@ -8,7 +8,7 @@ import re
 import shutil
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -26,6 +26,7 @@ class Unit:
     ) -> None:
         self.files, self.port, self.dialogue = machine.files(service), machine.port(port), dialogue
         self.client = self.files  # of a service that the program admits
+        self.call: Callable[[], object] = self._converse  # raises OSError until the program serves
         self._address = machine.address
         self.restarts = list[tuple[float, float]]()  # monotonic beginning and end; infinity during a restart
         self._run = partial(machine.run, name, *command, user=name)
@@ -48,11 +49,14 @@ class Unit:
 
     def wait_until_started(self) -> None:
         """Wait until the program accepts its client."""
-        pair = Pair(self.client / "combined.pem", self.client / "combined.pem")
-        wait_until_accepted(lambda: served_leaf(self.port, self.dialogue, client_context(None, pair), self._address))
+        wait_until_accepted(self.call)
 
     def was_down(self, since: float) -> bool:
         return any(end > since for _, end in self.restarts)
+
+    def _converse(self) -> object:
+        pair = Pair(self.client / "combined.pem", self.client / "combined.pem")
+        return served_leaf(self.port, self.dialogue, client_context(None, pair), self._address)
 
     def _start(self) -> None:
         self._process = self._run()

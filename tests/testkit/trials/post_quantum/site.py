@@ -17,7 +17,6 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from tests.testkit.manual import page
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
     LOOPBACK,
@@ -35,6 +34,7 @@ from tests.testkit.programs.examples import (
     Machine,
     application,
     hurried,
+    offer_mldsa_in_envoy,
     run_envoy,
     run_java,
     run_nginx,
@@ -143,7 +143,6 @@ class Site:
         return machine
 
     def _start_envoy(self, *peers: int) -> Machine:
-        (parameters,) = re.findall(r"(?s)```yaml\n(.+?)```", page("guides/post-quantum.md"))
         anybody = '{san_type: URI, matcher: {prefix: "spiffe://"}}'
         texts = {
             **FULL,
@@ -153,12 +152,7 @@ class Site:
             ),
         }
         machine = self._machine("orders-1", texts)
-        file = machine.example("envoy/envoy.yaml")
-
-        def with_parameters(found: re.Match[str]) -> str:
-            return found[0] + "".join(f"{found[1]}  {line}\n" for line in parameters.splitlines())
-
-        file.write_text(re.sub(r"( +)common_tls_context:\n", with_parameters, file.read_text()))
+        offer_mldsa_in_envoy(machine)
         self.join("orders-1", _SOCKET)
         run_envoy(machine)
         return machine
