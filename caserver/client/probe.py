@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from caserver.common.environment import SystemClock
 from caserver.common.net.tls_errors import NOT_TLS, GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.common.text.forms import certificates
@@ -19,7 +20,7 @@ from caserver.pki.tls import certificate_requests, presented_chain, probing_cont
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
 _REFUSAL_WAIT = 1.0  # seconds; with TLS 1.3, a server refuses a client only after the handshake
-_GREETING_WAIT = 1.0  # seconds
+_GREETING_WAIT = 1.0  # seconds beyond the time of the first answer; a server may first look up the name of its client
 _HANG_UP_WAIT = 0.1  # seconds; if PostgreSQL takes longer to hang up, a later handshake notices it
 _SSL_REQUEST = struct.pack(">II", 8, 80877103)  # PostgreSQL begins TLS after this message, and its answer "S"
 _CORK = getattr(socket, "TCP_CORK", None)  # of Linux; it holds writes back for 0.2 s, and sends them together
@@ -55,7 +56,7 @@ class Probe:
     def __init__(self, address: tuple[str, int]) -> None:
         self._address = address
         self._is_postgresql = False
-        self._is_silent = False  # we have waited for its greeting in vain
+        self._has_greeted: bool | None = None  # None until we have waited for its greeting
         self._is_direct = False  # it hangs up after handshakes, but has refused the request of PostgreSQL
 
     def shake(
@@ -69,8 +70,14 @@ class Probe:
             context = probing_context(chain_pem, key, is_any_signature=key is not None and _has_mldsa(chain_pem))
         except (OSError, ValueError) as exc:
             raise UnusableIdentity(str(exc)) from exc
+        clock = SystemClock()
+        began = clock.monotonic()
         found = self._attempt(context, server_name, waits=waits, is_postgresql=self._is_postgresql)
-        if not found.chain and getattr(found.error, "reason", "") in NOT_TLS and self._greets():
+        if (
+            not found.chain
+            and getattr(found.error, "reason", "") in NOT_TLS
+            and self._greets(clock.monotonic() - began)
+        ):
             return Handshake(error=GreetsFirst())
         if self._suggests_other_start(found):
             other = self._attempt(context, server_name, waits=waits, is_postgresql=not self._is_postgresql)
@@ -90,14 +97,14 @@ class Probe:
             return found.is_closed and not (self._is_postgresql or self._is_direct)
         return isinstance(found.error, _HUNG_UP)
 
-    def _greets(self) -> bool:
-        if self._is_silent:
-            return False
-        with contextlib.suppress(OSError), socket.create_connection(self._address, _GREETING_WAIT) as plain:
-            if plain.recv(1):
-                return True
-        self._is_silent = True
-        return False
+    def _greets(self, answered_after: float) -> bool:
+        """Return whether the server speaks first. It is asked only once, because it may count aborted connections."""
+        if self._has_greeted is None:
+            self._has_greeted = False
+            timeout = answered_after + _GREETING_WAIT
+            with contextlib.suppress(OSError), socket.create_connection(self._address, timeout) as plain:
+                self._has_greeted = bool(plain.recv(1))
+        return self._has_greeted
 
     def _attempt(
         self,

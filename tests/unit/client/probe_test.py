@@ -4,6 +4,7 @@ import socket
 import ssl
 import struct
 import threading
+import time
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -85,6 +86,32 @@ def test_a_greeting_is_told_from_other_ways_to_decline(greeting, reply):
         found = probe.shake(None)
 
     assert (found.is_declined, isinstance(found.error, GreetsFirst)) == (True, bool(greeting))
+
+
+@pytest.mark.slow
+def test_a_late_greeting_is_recognized():
+    def answer(plain):
+        time.sleep(1.2)  # MariaDB and mail servers first look up the name of their client
+        plain.sendall(b"220 mail.test ESMTP\r\n")
+        plain.recv(4096)
+
+    with probing(answer) as probe:
+        assert isinstance(probe.shake(None).error, GreetsFirst)
+
+
+@pytest.mark.parametrize(("greeting", "expected"), [(b"220 mail.test ESMTP\r\n", 1), (b"", 0)])
+def test_only_the_first_answer_without_tls_costs_a_silent_connection(greeting, expected):
+    received = []
+
+    def answer(plain):
+        received.append(b"")
+        plain.sendall(greeting)
+        received[-1] = plain.recv(4096)
+
+    with probing(answer) as probe:
+        assert all(probe.shake(None).is_declined for _ in range(3))
+
+    assert received.count(b"") == expected
 
 
 @pytest.mark.parametrize(("is_postgresql", "later"), [(True, "request"), (False, "direct")])
