@@ -49,6 +49,7 @@ GRACE = 8.0  # seconds that a program may need to load its files, or to start
 _SOON = (0.25, 1.0)  # seconds until the first and the last repetition within that time
 _FAILING, _ROUTINE = 3.0, 30.0  # seconds between two looks afterwards
 _SELDOM = 300.0  # the longest pause at a program with another protocol, which logs each look as an error
+_DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 _RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
 _FORMER_MAX = 4  # identities of earlier times that are kept
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
@@ -83,7 +84,7 @@ class _Sight(Struct, frozen=True):
     needs_proof: bool = True  # the program has had a root that it must have dropped
     failure: Obstacle = Obstacle.CHECK_FAILED  # without a handshake, unless ``unseen`` explains that
     unseen: _Unseen | None = None
-    is_certain: bool = False  # ``unseen`` cannot be caused by a program that only starts
+    greets: bool = False  # so ``unseen`` is not caused by a program that only starts
     asked_for: str = ""
 
 
@@ -116,6 +117,7 @@ class Check:
         self._is_loading, self._changed = True, asyncio.Event()
         self._former: dict[Tags, Given] = {}  # the last identity below each root
         self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+        self._after_greeting = Backoff(_FAILING, _DAILY)  # a new identity does not reset it
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
@@ -204,13 +206,13 @@ class Check:
                 return
             now, is_loaded = self._clock.monotonic(), seen.chain == given.leaf.chain and seen.has_roots is not False
             is_still_unseen = seen.unseen is not None and seen.unseen is self._unseen  # so no restart is the cause
-            if is_loaded or is_still_unseen or seen.is_certain or now >= alarm_at:
+            if is_loaded or is_still_unseen or seen.greets or now >= alarm_at:
                 self._note(given, seen, is_loaded=is_loaded)
             if is_loaded:
                 soon.reset()
                 proven, alarm_at, pause = seen, now + _ROUTINE + GRACE, _ROUTINE
             elif self.has_other_protocol and seen.unseen is self._unseen:
-                pause = seldom.next()
+                pause = (self._after_greeting if seen.greets else seldom).next()
             else:
                 proven, pause = None, soon.next() if now < alarm_at else _FAILING
             await wait_at_most(self._clock, pause, self._changed.wait())
@@ -304,7 +306,7 @@ class Check:
             return _Sight(error=text, unseen=_Unseen.PORT_CLOSED)
         if found.handshake.is_declined and self._address not in self.worked_at:
             greets = isinstance(error, GreetsFirst)
-            return _Sight(error=text, unseen=_Unseen.OTHER_PROTOCOL, is_certain=greets, asked_for=found.asked_for)
+            return _Sight(error=text, unseen=_Unseen.OTHER_PROTOCOL, greets=greets, asked_for=found.asked_for)
         return _Sight(error=text, asked_for=found.asked_for)
 
     def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:

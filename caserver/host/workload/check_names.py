@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
 from caserver.client.leaf import Leaf
@@ -27,7 +28,7 @@ class Found(Struct, frozen=True):
 
 
 class NameSearch:
-    """Tries the names of a leaf at one address. Until the next leaf, the name that has shown the service comes first."""
+    """Tries the names of a leaf at one address. Until the next leaf, the name that was found comes first."""
 
     def __init__(self, host: str) -> None:
         self._host = host
@@ -37,14 +38,21 @@ class NameSearch:
         """Return the first handshake with a leaf of this service; otherwise one with any certificate, or a failed one.
 
         An outdated leaf ends the search, too. Clients get it under that name, whatever the program shows under others.
+        If the site with the present leaf asks for no client certificate, a later site that asks for one counts instead:
+        only that site can still admit a thief.
         """
         tried: dict[Name, Handshake] = {}
-        for name in self._names(leaf):
+        names = iter(self._names(leaf))
+        for name in names:
             handshake = shake(name)
             tried[name] = handshake
             if _shows(handshake, leaf.spiffe_id):
-                self._last = leaf, name
-                return Found(handshake, name, _listed(name))
+                found = Found(handshake, name, _listed(name))
+                is_present = read_first(handshake.chain).public_bytes(Encoding.DER) == leaf.chain[0]
+                if is_present and (leaf, name) != self._last:
+                    found = found if handshake.request else _site_with_request(leaf, names, shake) or found
+                    self._last = leaf, found.name
+                return found
             if not _may_depend_on_name(handshake):
                 return Found(handshake, name, _listed(*tried))
         best = max(tried, key=lambda name: bool(tried[name].chain))
@@ -54,6 +62,16 @@ class NameSearch:
         own = sorted(names_of(leaf), key=lambda name: (name != self._host, name.startswith("*"), name))
         names = [name.replace("*", _ANY_LABEL) for name in (*own, self._host) if not _is_address(name)]
         return sorted(dict.fromkeys([*names, None]), key=lambda name: (leaf, name) != self._last)
+
+
+def _site_with_request(leaf: Leaf, names: Iterable[Name], shake: Callable[[Name], Handshake]) -> Found | None:
+    for name in names:
+        handshake = shake(name)
+        if handshake.request and _shows(handshake, leaf.spiffe_id):
+            return Found(handshake, name, _listed(name))
+        if not _may_depend_on_name(handshake):
+            break
+    return None
 
 
 def _shows(handshake: Handshake, spiffe_id: str) -> bool:

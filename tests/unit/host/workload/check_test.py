@@ -67,6 +67,27 @@ async def test_an_outdated_leaf_is_not_excused_by_the_present_one_under_another_
     assert [line["asked_for"] for line in logs if "outdated" in line] == ["api.example.test"]
 
 
+async def test_a_site_without_client_certificates_does_not_hide_the_roots_of_another_site(rig):
+    rig.shake = lambda name, *_, **__: Rig.shake(rig) if name == ASKED[1] else replace(Rig.shake(rig), request=b"")
+    async with rig.agent(command=RELOAD, check=CHECK):
+        rig.ignores = True
+        await rig.after(2, rig.rotate)
+        await rig.after(20, rig.load)  # so the first site has shown an outdated leaf for a moment
+        assert (await rig.after(20, rig.host.withdraw))[3] == Obstacle.NOT_LOADED
+
+
+@pytest.mark.parametrize("error", [None, TimeoutError()])
+async def test_the_search_for_client_certificates_is_made_once_and_accuses_nobody(rig, error):
+    rig.names_roots = False
+    outdated = Handshake(rig.host.identities.leaves["web"].chain_pem)
+    asked = serve_only(rig, ASKED[:1], Handshake(error=error) if error else outdated)
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert await rig.after(20, rig.host.renew) == ("A", "A", True, None)
+        asked.clear()
+        await rig.after(60)
+    assert {*asked} == {ASKED[0]}
+
+
 async def test_another_certificate_under_all_names_is_a_failure_that_lists_them(rig):
     serve_only(rig, [], other_certificate())
     with capture_logs() as logs:
@@ -93,7 +114,28 @@ async def test_a_program_that_greets_is_seldom_disturbed(rig):
     asked = serve_only(rig, [], Handshake(error=GreetsFirst()))
     async with rig.agent(command=RELOAD, check=CHECK):
         await rig.after(600)
-    assert len(asked) < 10
+        assert len(asked) < 10
+        for _ in range(2):
+            await rig.after(700, rig.host.renew)
+    assert len(asked) <= 10  # MariaDB blocks a host after 100 aborted connections in a row
+
+
+@pytest.mark.parametrize(("error", "seconds"), [(ConnectionRefusedError(), 3), (ConnectionResetError(), 300)])
+async def test_a_program_that_starts_late_is_soon_verified_also_behind_a_tcp_proxy(rig, error, seconds):
+    rig.is_down = True
+    rig.error = error
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(900)
+        rig.is_down = False
+        await rig.after(seconds)
+        assert rig.effect.verified
+
+
+async def test_another_protocol_does_not_delay_the_report_of_a_timeout(rig):
+    serve_only(rig, [], Handshake(error=ConnectionResetError()))
+    async with rig.agent(command=RELOAD, check=CHECK):
+        serve_only(rig, [], Handshake(error=TimeoutError()))
+        assert (await rig.after(GRACE + 0.9, rig.host.renew))[3] == Obstacle.CHECK_FAILED
 
 
 async def test_a_failed_command_blocks_although_the_protocol_is_another(rig):

@@ -389,6 +389,17 @@ async def test_envoy_verifies_a_service_that_has_no_weaker_consumer(rig, secrets
         await rig.after(0, helper.cancel, *(stream.close for stream in streams))
 
 
+@pytest.mark.parametrize("error", [ConnectionRefusedError(), ConnectionResetError()])
+async def test_envoy_does_not_verify_a_program_that_its_check_cannot_see(rig, error):
+    rig.error = error
+    async with rig.agent(directory=None, check=CHECK):
+        streams = [Envoy(rig, name) for name in ("default", "ROOTCA")]
+        await rig.after(0)
+        assert await rig.after(0, *(stream.ack for stream in streams)) == ("A", "A", False, None)
+        assert not rig.effect.verified
+        await rig.after(0, *(stream.close for stream in streams))
+
+
 async def socket_helper(rig):
     async for _ in follow(rig.caller(), dict([SECURITY_HEADER]), x509_svids):
         rig.leaf = rig.host.identities.leaves["web"]
