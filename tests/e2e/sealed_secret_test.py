@@ -84,7 +84,7 @@ def test_a_copied_disk_signs_nothing_without_openbao(site, openbao, tmp_path):
     victim = site.servers.on(site.servers.leader()).root / "etc/caserver/conf.d"
     backups_of(victim)
     disk = shutil.copytree(victim, tmp_path / "disk")
-    own = Transit.on(openbao, tmp_path / "own")  # a valid login, for another key
+    own = Transit.on(openbao, tmp_path / "own")  # a valid token, for another key
     own.program.write_text(own.program.read_text().replace(own.key, site.transit.key))
     bootstrap = (disk / "data/acl-bootstrap-secret").read_text().strip()
 
@@ -98,7 +98,7 @@ def test_a_copied_disk_signs_nothing_without_openbao(site, openbao, tmp_path):
         wait_for("a second attempt", lambda: node.log.count("permission denied") > 1 or None)
         assert (node.try_get(LEAF + "web"), node.data_dir.exists()) == (None, False)
 
-        own.role_file.write_text(site.transit.role_file.read_text())  # only access was missing
+        own.token_file.write_text(site.transit.token_file.read_text())  # only access was missing
         copy.wait_ready()
         assert signs(node, site.token, "web")
 

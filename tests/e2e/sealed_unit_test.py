@@ -34,7 +34,7 @@ def host(tmp_path):
         other = site["bao"]
         shutil.copy(binary(), host.path("/opt/bao"))
         for machine in site.values():
-            machine.path("/usr/local/bin/transit").write_text(script(f"http://{ADDRESS}", ROLE))
+            machine.path("/usr/local/bin/transit").write_text(script(f"http://{ADDRESS}"))
             machine.run("ln -s /opt/bao /usr/local/bin; chmod 755 /usr/local/bin/{bao,transit}")
         server = f"bao server -dev -dev-no-store-token -dev-root-token-id={ROOT_TOKEN} -dev-listen-address={ADDRESS}"
         other.run(f"touch /run/bao.log; {server} > /run/bao.log 2>&1 &")

@@ -15,12 +15,11 @@ GUIDE = "guides/sealed-secret.md"
 _POLICY = 'path "transit/+/{key}" {{ capabilities = ["update"] }}'
 
 
-def script(address: str, role_file: Path | str, *, program: str = "bao", key: str = "caserver") -> str:
+def script(address: str, *, program: str = "bao", key: str = "caserver") -> str:
     """Return the script of the guide for another server."""
     (text,) = re.findall(r"(?s)```sh\n(.+?)```", section(f"{GUIDE}#what-you-need"))
     changes = {
         "https://bao.example.com:8200": address,
-        "/etc/transit-role": str(role_file),
         "bao write ": f"{program} write ",
         "crypt/caserver ": f"crypt/{key} ",
     }
@@ -40,20 +39,16 @@ class Transit:
 
     @classmethod
     def on(cls, server: Server, directory: Path) -> Transit:
-        """Create a key, and a login that may only use it."""
+        """Create a key, and a token that may only use it."""
         if "transit" not in server.mounts():
             server.mount("transit", "transit")
         made = cls(server, directory, unique("caserver"))
         server.ask("POST", f"transit/keys/{made.key}")
         directory.mkdir(parents=True, exist_ok=True)
-        made.program.write_text(script(server.address, made.role_file, program=binary(), key=made.key))
+        text = script(server.address, program=binary(), key=made.key)
+        # The login would start the slow program twice for each call. tests/e2e/sealed_unit_test.py runs the whole script.
+        made.program.write_text(re.sub(r"(?m)^BAO_TOKEN=.*", f"BAO_TOKEN=$(cat {made.token_file})", text))
         made.program.chmod(0o755)
-        if "approle/" not in server.ask("GET", "sys/auth"):
-            server.ask("POST", "sys/auth/approle", {"type": "approle"})
-        role = f"auth/approle/role/{made.key}"
-        login = {"bind_secret_id": False, "secret_id_bound_cidrs": "127.0.0.0/8"}
-        server.ask("POST", role, {**login, "token_policies": made.key, "token_type": "batch"})
-        made.role_file.write_text(server.ask("GET", f"{role}/role-id")["role_id"])
         made.admit()
         return made
 
@@ -62,8 +57,8 @@ class Transit:
         return self.directory / "transit"
 
     @property
-    def role_file(self) -> Path:
-        return self.directory / "role"
+    def token_file(self) -> Path:
+        return self.directory / "token"
 
     @property
     def commands(self) -> dict[str, str]:
@@ -76,12 +71,12 @@ class Transit:
         return [f"-{name.replace('_', '-')}={each}" for name, each in self.commands.items()]
 
     def admit(self) -> None:
-        """Let the script use the key."""
-        self.server.ask("PUT", f"sys/policies/acl/{self.key}", {"policy": _POLICY.format(key=self.key)})
+        """Give the script a new token."""
+        self.token_file.write_text(self.server.restricted_token(_POLICY.format(key=self.key)))
 
     def shut_out(self) -> None:
-        """Take that permission away."""
-        self.server.ask("DELETE", f"sys/policies/acl/{self.key}")
+        """Revoke the token of the script."""
+        self.server.ask("POST", "auth/token/revoke", {"token": self.token_file.read_text()})
 
     def delete_key(self) -> None:
         """Delete all versions of the key."""
