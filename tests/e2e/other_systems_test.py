@@ -18,6 +18,7 @@ from caserver.cli.verbs import ROW_OF, find
 from caserver.commands import ROWS, System
 from tests.testkit.builders import jwts
 from tests.testkit.processes import other_system
+from tests.testkit.processes.cluster import wait_for
 from tests.testkit.trials.command_site import command_site
 
 pytestmark = pytest.mark.timeout(300)
@@ -102,12 +103,12 @@ class Laptop:
         (self.directory / "ssh").symlink_to(shutil.which("false"))
         self.prelude = f"{inspect.getsource(other_system)}\nimitate({platform!r}, only_names={only_names})\n"
 
-    def start(self, program, *arguments):
+    def start(self, program, *arguments, browser="true"):
         environ = {
             **self.site.environ,
             "PATH": f"{self.directory}:{os.defpath}",
             "HOME": str(self.directory),
-            "BROWSER": "true",
+            "BROWSER": browser,
         }
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         command = [sys.executable, "-c", self.prelude + program, *arguments]
@@ -191,3 +192,22 @@ def test_ui_serves_its_link_except_on_windows(laptop):
         finally:
             process.terminate()
         assert process.stderr.read() == "caserver ui needs Linux or macOS.\n" * laptop.is_windows
+
+
+@pytest.mark.parametrize(("named", "opener"), [("", "open"), ("firefox", "firefox")])
+def test_ui_opens_a_browser_on_macos_without_a_display(site, tmp_path, named, opener):
+    laptop = Laptop(site, tmp_path / "home", "darwin", only_names=False)
+    (laptop.directory / opener).write_text("#!/bin/sh\ntouch opened\n")
+    (laptop.directory / opener).chmod(0o755)
+
+    with laptop.start(RUN_ONE, "ui", browser=named) as process:
+        try:
+            wait_for("the browser", lambda: (laptop.directory / "opened").exists() or None)
+        finally:
+            process.terminate()
+
+
+def test_a_python_without_users_counts_as_windows(site, tmp_path):
+    laptop = Laptop(site, tmp_path / "home", "win32", only_names=True)
+
+    assert laptop.results(["backup new.snap"]) == [[1, "caserver backup needs Linux or macOS.\n"]]
