@@ -194,7 +194,7 @@ class Machine:
         if self.read(path) != text:
             self.write(path, text.encode(), mode, owner, shown=shown or text.rstrip(), own=own)
 
-    def edit(self, path: str, text: str, *, shown: str = "") -> None:
+    def edit(self, path: str, text: str, *, shown: str) -> None:
         """Plan a text that contains the former one. The file keeps its mode, and a link to it stays."""
         if not self.at(path).exists():
             self.file(path, text, shown=shown)
