@@ -132,3 +132,20 @@ def test_a_server_that_hangs_up_after_the_handshake_is_tried_once_as_postgresql(
         assert all(probe.shake("web", waits=True).chain for _ in range(3))
 
     assert starts == ["direct", "request", later, later]
+
+
+def test_plain_text_after_a_handshake_is_not_taken_for_a_greeting(tmp_path):
+    pair = WebCA(tmp_path).issue("web", hosts=("127.0.0.1",))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    connections = []
+
+    def answer(plain):
+        connections.append(plain)
+        with context.wrap_socket(plain.dup(), server_side=True):
+            plain.sendall(b"HTTP/1.1 503 Service Unavailable\r\n\r\n")
+
+    with probing(answer) as probe:
+        assert probe.shake("web", waits=True).chain
+
+    assert len(connections) == 1
