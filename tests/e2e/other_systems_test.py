@@ -197,12 +197,13 @@ def test_ui_serves_its_link_except_on_windows(laptop):
 @pytest.mark.parametrize(("named", "opener"), [("", "open"), ("firefox", "firefox")])
 def test_ui_opens_a_browser_on_macos_without_a_display(site, tmp_path, named, opener):
     laptop = Laptop(site, tmp_path / "home", "darwin", only_names=False)
-    (laptop.directory / opener).write_text("#!/bin/sh\ntouch opened\n")
-    (laptop.directory / opener).chmod(0o755)
+    for program in ("open", "firefox"):
+        (laptop.directory / program).write_text(f"#!/bin/sh\ntouch {program}.ran\n")
+        (laptop.directory / program).chmod(0o755)
 
     with laptop.start(RUN_ONE, "ui", browser=named) as process:
         try:
-            wait_for("the browser", lambda: (laptop.directory / "opened").exists() or None)
+            assert wait_for("the browser", lambda: next(laptop.directory.glob("*.ran"), None)).stem == opener
         finally:
             process.terminate()
 
