@@ -129,6 +129,14 @@ def verifies_with(
     return not any(accepts(*each) for each in only_below(gone, roots, earlier))
 
 
+def admits_any(leaves: Sequence[Credential], accepts: Callable[[Chain, Secret], bool]) -> bool:
+    """Return whether a server verifies one of these leaves. A handshake that also takes a forged leaf shows nothing."""
+    if not leaves:
+        return False
+    chain, key = leaves[0]
+    return not accepts([with_wrong_signature(chain[0]), *chain[1:]], key) and any(accepts(*leaf) for leaf in leaves)
+
+
 def only_below(gone: Chain, roots: Chain, leaves: Sequence[Credential]) -> list[Credential]:
     """Return the leaves that a server accepts only if it has a root of ``gone``, with their chains up to that root."""
     found = ((_up_to(gone, each), key) for each, key in leaves)

@@ -217,3 +217,33 @@ async def test_a_healthy_nginx_is_never_accused_or_reloaded():
         results = await asyncio.gather(*map(first_result, ports))
 
     assert (results, repeated) == (["verified", "verified", "other protocol", "other protocol", "closed"], [])
+
+
+@pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
+async def test_a_withdrawn_root_is_found_although_the_program_does_not_name_it():
+    host = Host("edge")
+    before = after(host, "edge")
+    given = after(host, "edge", host.add_root, host.renew, host.shorten, host.withdraw)
+    changed = asyncio.Event()
+
+    with application() as backend, Machine([""], {"8080": str(backend), "web.internal": LOOPBACK}) as machine:
+        workload = Workload("edge", directory=machine.files("edge"), check=(LOOPBACK, machine.port(8444)))
+        write_files(workload, workload.directory, before.leaf, before.bundle)
+        copy = shutil.copy(workload.directory / "roots.pem", machine.directory)
+        write_files(workload, workload.directory, given.leaf, given.bundle)
+        settings = machine.example("haproxy/haproxy.cfg")
+        settings.write_text(settings.read_text().replace(" no-tls-tickets\n", f" ca-verify-file {copy}\n"))
+        machine.run("haproxy", "haproxy", "-f", settings)
+        check = Check(
+            workload,
+            Probe(workload.check),
+            repeat=lambda *_: None,
+            on_change=changed.set,
+            clock=HurriedClock(),
+            workers=DetachedWorkers(),
+            files=[machine.directory / "checked"],
+        )
+        check.expect(before, is_loading=True)
+        await first(check.run(), look(check, changed, given))
+
+    assert (check.chain, check.obstacle) == (given.leaf.chain, Obstacle.NOT_LOADED)

@@ -2,7 +2,7 @@
 
 The agent tries the DNS names of the leaf, presents that leaf, and sends no request. It compares the served chain with its own.
 It reads the program's roots from the CA names in the request for a client certificate, which nginx, HAProxy, PostgreSQL, Envoy
-and Go send. For other programs, it tries the present leaf, a forged leaf, and a leaf of a withdrawn root; that works only if
+and Go send. It also tries a forged leaf, a leaf of a withdrawn root and, without those names, the present leaf; that works only if
 the program admits its own service.
 
 A port that stays closed is no obstacle: its program accepts nobody, and will read the present files when it starts.
@@ -324,12 +324,19 @@ class Check:
             chain = _served_chain(first, leaf, roots)
             has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
             is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
-            if has_roots is None and first.request and chain == leaf.chain:
+            if has_roots is not False and first.request and chain == leaf.chain:
                 # The program asks for a certificate, so its answers to former leaves show which roots it has.
-                own, earlier = (_loaded(leaf.chain), leaf.key), self._unexpired(former)
-                is_proof = bool(peer_roots.only_below(gone, roots, earlier))
+                earlier = self._unexpired(former)
+                revoked = peer_roots.only_below(gone, roots, earlier)
+                is_proof = is_proof or bool(revoked)
                 accepts = partial(self._accepts, found.name)
-                has_roots = proven.has_roots if proven else peer_roots.verifies_with(roots, gone, own, earlier, accepts)
+                if proven:
+                    has_roots = has_roots or proven.has_roots
+                elif has_roots:  # it may trust more roots than it names, as with HAProxy's ca-verify-file
+                    has_roots = not peer_roots.admits_any(revoked, accepts)
+                else:
+                    own = _loaded(leaf.chain), leaf.key
+                    has_roots = peer_roots.verifies_with(roots, gone, own, earlier, accepts)
         except UnusableIdentity as exc:
             problem = library_problem(leaf)
             return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY) if problem else _Sight(error=str(exc))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable, Iterable
 
 from cryptography import x509
@@ -14,6 +13,7 @@ from caserver.client.model.leaves import names_of
 from caserver.client.probe import Handshake
 from caserver.common.net.tls_errors import GreetsFirst
 from caserver.pki.certificates import read_first, uri_sans
+from caserver.pki.granted_names import is_address
 
 Name = str | None  # None asks for no name
 _ANY_LABEL = "caserver-check"  # in the place of a wildcard
@@ -60,7 +60,7 @@ class NameSearch:
 
     def _names(self, leaf: Leaf) -> list[Name]:
         own = sorted(names_of(leaf), key=lambda name: (name != self._host, name.startswith("*"), name))
-        names = [name.replace("*", _ANY_LABEL) for name in (*own, self._host) if not _is_address(name)]
+        names = [name.replace("*", _ANY_LABEL) for name in (*own, self._host) if not is_address(name)]
         return sorted(dict.fromkeys([*names, None]), key=lambda name: (leaf, name) != self._last)
 
 
@@ -87,11 +87,3 @@ def _may_depend_on_name(handshake: Handshake) -> bool:
 
 def _listed(*names: Name) -> str:
     return ", ".join(name or "(no name)" for name in names)
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
