@@ -18,6 +18,7 @@ from msgspec import structs
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
+from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.restoration import require_keys
 from caserver.server.authority.rotation.barred_roots import checked_restore
@@ -126,7 +127,10 @@ class Backups:
         is_own = False
         with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
             is_own = self._keys.origin(state) == self._keys.origin(snapshot)
-        return restore_report(state, snapshot, after, now, is_own=is_own)
+        report = restore_report(state, snapshot, after, now, is_own=is_own)
+        known = set(stored_risks(state.acl))
+        risks = (f"after the restore, {risk.text}" for risk in stored_risks(after.acl) if risk not in known)
+        return structs.replace(report, warnings=(*report.warnings, *risks))
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
         """Store all pieces in the log; return the request that puts them in force."""

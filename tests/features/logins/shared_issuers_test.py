@@ -38,6 +38,7 @@ async def test_an_open_rule_works_and_is_named_until_it_is_corrected(world, run,
 
     for printed in (created, updated, await run("doctor", None), await run("review", None)):
         assert f"{rule_id} of the auth method cloud {OPEN}" in " ".join(printed.split())
+    assert "caserver tokens delete-logins" in " ".join((await run("doctor", None)).split())
     assert (await attempt(world, github("other"), send)).status == 200
 
     assert "Warning" not in await run(f"binding-rules update {rule_id} -selector=value.owner==acme")
@@ -83,3 +84,15 @@ async def test_a_caller_without_acl_read_learns_neither_rule_nor_issuer(world, w
 
     assert [text in verdict for text in ("BindingRuleOpen", rule["ID"], "GitHub")] == [True, False, False]
     assert "with acl:read names it" in verdict
+
+
+async def test_a_restore_names_the_open_rule_that_it_brings_back(world, run, write, tmp_path):
+    await write("create cloud", **members())
+    rule = read(await put_rule(world, service="web"))
+    await run(f"backup {tmp_path}/open.snap")
+    assert OPEN not in " ".join((await run(f"restore -dry-run {tmp_path}/open.snap")).split())
+
+    await run(f"binding-rules update {rule['ID']} -selector=value.owner==acme")
+
+    for flag in ("-dry-run", ""):
+        assert OPEN in " ".join((await run(f"restore {flag} {tmp_path}/open.snap")).split())

@@ -14,7 +14,19 @@ from caserver.health.facts import LoginRisk
 from caserver.server.acl.auth_methods import usual_form
 from caserver.server.acl.issuers.table import ISSUERS, Issuer, issuer_of
 from caserver.server.acl.selector import LIST, VALUE, requires_own_value
+from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
+
+_AFTERWARDS = (
+    ". Earlier logins and hosts keep the service: look for strangers with `caserver review`, revoke them, "
+    "and run `caserver acl token delete-logins`"
+)
+
+
+def stored_risks(acl: ACLState) -> list[LoginRisk]:
+    """Return the risks of all auth methods and rules, by the name of the method."""
+    methods = sorted(acl.auth_methods.values(), key=lambda method: method.name)
+    return [risk for method in methods for risk in risks_of(method, acl.rules_of(method.name))]
 
 
 def risks_of(method: AuthMethod, rules: Iterable[BindingRule]) -> Iterator[LoginRisk]:
@@ -24,7 +36,7 @@ def risks_of(method: AuthMethod, rules: Iterable[BindingRule]) -> Iterator[Login
         yield risk
 
 
-def open_rules(method: AuthMethod, rules: Iterable[BindingRule]) -> Iterator[LoginRisk]:
+def open_rules(method: AuthMethod, rules: Iterable[BindingRule], *, are_stored: bool = True) -> Iterator[LoginRisk]:
     """Yield a risk for each valid rule that does not exclude the other customers of a shared issuer.
 
     A claim in the name of the service excludes nobody: another customer can take the name of a service as its own.
@@ -40,7 +52,8 @@ def open_rules(method: AuthMethod, rules: Iterable[BindingRule]) -> Iterator[Log
                 f"the binding rule {rule.id} of the auth method {method.name} is open to other customers of {issuer.name}: "
                 f"all customers share one issuer, so others can get the service {rule.bind_name}"
             )
-            yield LoginRisk("BindingRuleOpen", rule.id, printable(problem), _remedy(issuer, claims))
+            remedy = _remedy(issuer, claims) + (_AFTERWARDS if are_stored else "")
+            yield LoginRisk("BindingRuleOpen", rule.id, printable(problem), remedy)
 
 
 def _has_own_audiences(config: JWTConfig, issuer: Issuer) -> bool:

@@ -14,7 +14,7 @@ from caserver.common.environment import epoch_seconds
 from caserver.errors import CaserverError, Unavailable
 from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, LoginRisk, ManagementToken
-from caserver.server.acl.issuers.risks import risks_of
+from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant
@@ -190,9 +190,7 @@ class Gathering:
             )
 
     def _read_logins(self) -> None:
-        acl = self._node.log.state.acl
-        methods = (method for _, method in sorted(acl.auth_methods.items()))
-        risks = [risk for method in methods for risk in risks_of(method, acl.rules_of(method.name))]
+        risks = stored_risks(self._node.log.state.acl)
         self._facts.login_risks = risks if self._may(ACL_READ) else sorted({LoginRisk(risk.code) for risk in risks})
 
     async def _answer_of(self, handler: Handler) -> Any:
