@@ -17,6 +17,7 @@ from caserver.cli import main
 from caserver.common.text.fields import Secret
 from caserver.pki.tls import TLS12, TLS13, server_context
 from tests.testkit.builders import mesh
+from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.scripted_tcp import read_request, serving
 from tests.testkit.processes.cluster import Cluster, wait_for
 
@@ -102,6 +103,15 @@ def test_a_service_is_checked_for_the_name_that_clients_use(cluster, root, capsy
         assert (main(command, {}), "server name" in capsys.readouterr().out) == (0, False)
         assert main([*command, "-server-name=db.example.org"], {}) == 0
         assert "WARN  server name  clients that verify db.example.org" in capsys.readouterr().out
+
+
+def test_the_certificate_of_another_site_points_to_the_name_of_the_service(cluster, root, capsys):
+    other = Host("site").identities.leaves["site"]
+
+    with serving(reading, presenting({"CertPEM": other.chain_pem, "PrivateKeyPEM": other.key.reveal()}, root)) as url:
+        command = ["doctor", f"-http-addr={cluster.leader().url}", f"-tls={url.removeprefix('https://')}"]
+        assert (main(command, {}), "-server-name" in capsys.readouterr().out) == (1, True)
+        assert (main([*command, "-server-name=a.test"], {}), "-server-name" in capsys.readouterr().out) == (1, False)
 
 
 def test_a_rejection_for_a_fault_of_our_certificate_does_not_blame_the_service(doctor, leaf, root, tmp_path):

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from caserver.client.probe import Handshake, Probe
     from caserver.pki.diagnosis import TrustBundle
 
+_OTHER_SITE = "If the port serves several sites, first give the name of the service in -server-name"
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
 _INFORMING = (KEY_EXCHANGE, SIGNING, FOLDER)
 _ASKING = 5  # seconds by which a later answer of the server is ahead of the first one
@@ -149,6 +150,8 @@ def _check_service(
     if error is not None and not chain:
         return [_check_failure(error, address, has_mldsa_root=has_mldsa_root)]
     checks = diagnosis.check_certificate(chain, bundle, now, server_name=_server_name(parsed))
+    if checks[0].remedy and not parsed.text("server-name"):  # it has shown no leaf of this mesh
+        checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
     acceptance = []
     if key and (request or error):
         acceptance = [diagnosis.check_acceptance(error, address, now, diagnosis.check_certificate(own, bundle, now))]

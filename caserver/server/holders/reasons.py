@@ -117,8 +117,8 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.OTHER_PROTOCOL: (
         "the program listens, but check has never got a TLS handshake from it",
         (
-            "if the program greets before TLS, like MariaDB, or expects the PROXY protocol, remove check; "
-            f"otherwise correct that address, or the program's settings for TLS; {_LOG}"
+            "if the program greets before TLS, like MariaDB, or expects the PROXY protocol, remove check, and restart the "
+            f"program after each revocation; otherwise correct that address, or the program's settings for TLS; {_LOG}"
         ),
     ),
     Reason.REMOVED: ("its agent no longer serves this service", "if the program still runs, stop it"),
