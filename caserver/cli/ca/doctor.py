@@ -88,7 +88,8 @@ def _check_trial(parsed: Parsed, api: API, *, has_mldsa_root: bool) -> list[Chec
     probe, leaf = _probe(parsed), parsed.text("trial-leaf")
     trial = fetch_trial(api, parsed.text("trial"), "" if leaf == CLASSICAL else leaf)
     explain = partial(_check_failure, has_mldsa_root=has_mldsa_root)
-    return [check_trial(partial(_shake, parsed, probe), trial, parsed.text("tls"), explain), *WARNINGS]
+    result = check_trial(partial(_shake, parsed, probe), trial, parsed.text("tls"), explain)
+    return [result] if is_released() else [result, *WARNINGS]  # for scripts, a warning means an unchecked program
 
 
 def _granted_names(api: API) -> dict[str, list[str]]:

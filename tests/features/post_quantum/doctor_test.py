@@ -72,6 +72,15 @@ async def test_a_trial_finds_out_whether_the_library_of_a_program_has_mldsa(flee
     assert (text.count("channel_binding=disable"), text.count("HTTP header")) == (1, 1)
 
 
+async def test_the_warnings_of_a_trial_fail_no_check_and_add_no_released_lines(fleet, run):
+    async with program(fleet, require_client=False) as address:
+        short = await run(f"doctor -tls={address} -trial=mldsa-44", None)
+        released = await run(f"connect ca doctor -tls={address} -trial=mldsa-44", None)
+
+    assert "WARN not tried password logins to PostgreSQL fail below an ML-DSA root" in lines(short, "not tried")
+    assert (lines(released, "trial"), lines(released, "not tried")) == (lines(short, "trial"), [])
+
+
 async def test_a_program_that_gives_no_evidence_is_unchecked(fleet, run):
     async with program(fleet, require_client=False) as address:
         listening = await run(f"doctor -tls={address} -trial=mldsa-44", None)
