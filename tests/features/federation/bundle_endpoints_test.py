@@ -150,6 +150,21 @@ async def test_revoke_warns_once_of_a_program_that_fetches_our_bundle(net, is_pa
     assert str(report["Warnings"]).count("confirm nothing") == 1
 
 
+@pytest.mark.parametrize("profile", ["file", "caserver"])
+async def test_revoke_warns_of_readers_that_the_warning_about_a_partner_does_not_cover(net, profile):
+    us = await net.cluster("us")
+    if profile == "file":
+        read(await us.add(TrustDomain="eu.example", Profile="file", Bundle=document(EU)))
+    else:
+        eu = await net.cluster("eu")
+        read(await eu.add(TrustDomain=us.domain, Profile="file", Bundle=us.state.active_root.pem))
+        read(await us.add(eu))
+    await us.host("web-1")
+    read(await get(us.world, "/.well-known/spiffe-bundle", token=""))
+
+    assert "other programs fetch our SPIFFE bundle" in str(read(await us.ask({"service": "web"}))["Warnings"])
+
+
 @asynccontextmanager
 async def endpoint(context, text):
     """Serve a bundle over real TLS; ``/moved`` redirects to it, and ``/plain`` to HTTP."""

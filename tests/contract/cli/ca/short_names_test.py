@@ -391,6 +391,7 @@ Warning: tell your partner
         ({}, True, False),
         ({"Unchecked": 2}, False, True),
         ({"Unchecked": 2, "Written": 2}, False, True),
+        ({"Written": 2}, False, True),
         ({"Unable": 1}, False, True),
         ({"Unchecked": 2, "Unable": 1}, False, True),
         ({"Unknown": "x"}, False, True),
@@ -406,6 +407,14 @@ def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure
     assert result.startswith(" Services refuse the stolen leaves.\n") == is_sure
     assert (result.count(OPEN), result.count("Mosquitto"), result.count("act now")) == (1, restarts, 0)
     assert (result.count("TLS sessions"), result.count("ticket keys")) == (1, 1)
+
+
+@pytest.mark.parametrize("flags", [[], ["-dry-run"]])
+def test_only_the_short_name_of_revoke_adds_tls_sessions_to_the_warning(server, flags):
+    server.answers[f"{CA}/revoke"] = DONE | {"Warnings": [OPEN]}
+
+    assert f"{OPEN}. TLS sessions" in server.run("revoke", "-host=web-1", *flags)[1]
+    assert f"{OPEN}\n" in server.run("connect", "ca", "revoke", "-host=web-1", *flags)[1]
 
 
 def test_an_unfinished_revocation_exits_with_1(server):
