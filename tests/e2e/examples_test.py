@@ -21,7 +21,7 @@ from tests.testkit.processes.cluster import Cluster, wait_for
 from tests.testkit.programs.examples import Machine, application, run_nginx
 from tests.testkit.programs.new_openssl import needs_new_openssl
 from tests.testkit.traffic.callers import ETCD, context_of, converse, served_leaf, shake, wait_until_accepted
-from tests.testkit.trials.examples.requests import answered
+from tests.testkit.trials.examples.requests import answered, is_refusal
 from tests.testkit.trials.examples.site import (
     GRANTED,
     PASSWORD_LOGIN,
@@ -188,15 +188,29 @@ def the_members_of_etcd_form_one_cluster(trial, _):
 
 def another_spiffe_id_is_refused(trial, server):
     site = trial.site
-    with pytest.raises(OSError):
+    earlier = site.host.log(server.name) if server in PYTHON else ""
+    with pytest.raises(OSError, check=is_refusal):
         site.send(replace(server, client="intruder"))
     if server in PYTHON:
-        assert "refused a client: web expects shop, but the peer is spiffe://" in site.host.log(server.name)
+        logged = site.host.log(server.name).removeprefix(earlier)
+        assert "refused a client: web expects shop, but the peer is spiffe://" in logged
 
 
 def clients_need_a_certificate(trial, server):
-    with pytest.raises(OSError), answered(trial.site.address(server), server.request, context_of(None)):
+    with (
+        pytest.raises(OSError, check=is_refusal),
+        answered(trial.site.address(server), server.request, context_of(None)),
+    ):
         pass
+
+
+def a_client_cannot_forge_its_name(trial, server):
+    headers = ["Name"] if server.name == "haproxy" else ["Subject", "Certificate"]
+
+    answer = trial.site.use(server, " ".join(f"-H X-Client-{header}:forged" for header in headers))
+
+    assert f"{server.client}." in answer
+    assert "forged" not in answer
 
 
 ROUTINE = (Stage.START, Stage.RENEWAL, Stage.ROTATION)
@@ -218,9 +232,16 @@ CHECKS = (
     (the_members_of_etcd_form_one_cluster, Stage, ["etcd"]),
     (another_spiffe_id_is_refused, ROUTINE, ["envoy", "go", *IN_PYTHON]),
     (clients_need_a_certificate, [Stage.START], SERVERS),
+    (a_client_cannot_forge_its_name, [Stage.START], ["nginx", "nginx-partner", "haproxy"]),
 )
 CASES = [
-    pytest.param(stage, check, server, id=f"{stage.name.lower()}-{server.name}-{check.__name__}")
+    pytest.param(
+        stage,
+        check,
+        server,
+        id=f"{stage.name.lower()}-{server.name}-{check.__name__}",
+        marks=() if stage.is_classical else needs_new_openssl,
+    )
     for stage in Stage
     for check, stages, names in CHECKS
     for server in stage.servers
@@ -228,7 +249,6 @@ CASES = [
 ]
 
 
-@needs_new_openssl
 @pytest.mark.timeout(600)  # a case that runs alone goes through all earlier stages
 @pytest.mark.parametrize(("stage", "check", "server"), CASES)
 def test_example(trial, stage, check, server):

@@ -54,6 +54,10 @@ class WorkloadAgent:
 
     def start(self) -> None:
         """Start the process, and wait until it is ready."""
+        self.launch()
+        self.await_notice("READY=1")
+
+    def launch(self) -> None:
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
                 dies_with_us([*self._command, "workload", *self.arguments]),
@@ -63,7 +67,6 @@ class WorkloadAgent:
                 cwd=ROOT,
                 env={**self._environ, "NOTIFY_SOCKET": self._notices.getsockname()},
             )
-        self.await_notice("READY=1")
 
     def await_notice(self, notice: str) -> None:
         while self._notices.recv(4096).decode() != notice:

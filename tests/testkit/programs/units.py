@@ -27,6 +27,7 @@ class Unit:
         self.files, self.port, self.dialogue = machine.files(service), machine.port(port), dialogue
         self.client = self.files  # of a service that the program admits
         self.call: Callable[[], object] = self._converse  # raises OSError until the program serves
+        self.turn = threading.Lock()  # units that share it never restart together
         self._address = machine.address
         self.restarts = list[tuple[float, float]]()  # monotonic beginning and end; infinity during a restart
         self._run = partial(machine.run, name, *command, user=name)
@@ -64,7 +65,7 @@ class Unit:
 
     def _follow(self) -> None:
         while True:
-            with self._pipe.open("w") as caller:  # waits for systemctl
+            with self._pipe.open("w") as caller, self.turn:  # waits for systemctl
                 if self._has_ended:
                     return
                 os.mkfifo(following := self._pipe.with_suffix(".next"))  # one pipe for each caller

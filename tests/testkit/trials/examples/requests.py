@@ -85,3 +85,9 @@ def answered(
             connection.setblocking(False)
             with suppress(OSError):
                 connection.unwrap()  # OpenSSL forgets a session that ends without this alert
+
+
+def is_refusal(error: OSError) -> bool:
+    """Return whether a server has ended the connection. A closed port, a timeout and our own verification prove nothing."""
+    is_ended = isinstance(error, ssl.SSLError | ConnectionError)
+    return is_ended and not isinstance(error, ConnectionRefusedError | ssl.SSLCertVerificationError)

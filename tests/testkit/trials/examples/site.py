@@ -11,7 +11,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -59,7 +59,7 @@ MEMBERS = {f"10.0.0.{each}": f"127.0.0.{each}" for each in (11, 12, 13)}
 GRANTED = "db.example.org"  # in "Other cases" of the guide
 WRONG_NAME = "other.mesh.internal"
 TO_WRONG_NAME = 8447  # port of a second nginx/client.conf, which expects that name
-TURN = 2  # seconds between the offsets of two members of etcd
+TURN = 1  # seconds between the offsets of two members of etcd
 STOLEN = "stolen-1"
 PARTNER = "eu.example.org"
 PASSWORD_LOGIN = f"psql -At -c 'SELECT user' 'host={GRANTED} dbname=web user=person password=secret'"
@@ -67,7 +67,10 @@ _DOMAIN = "us.example.org"
 _FILES = 'workload "{0}" {{\n  directory = "/run/caserver/{0}"\n}}\n'
 # The http block of an nginx that also serves a web site. Its sessions outlast a reload.
 _NGINX_HTTP = "ssl_protocols TLSv1.2 TLSv1.3;\nssl_session_cache shared:all:1m;\nssl_session_ticket_key ticket.key;\n"
-_BACKEND = 'server {{ listen {}:{}; return 200 "hello\\n"; }}\n'  # it limits a header to 8 KiB
+# The application limits a header to 8 KiB, and repeats those that name the client.
+_BACKEND = (
+    'server {{ listen {}:{}; return 200 "hello $http_x_client_certificate$http_x_client_subject$http_x_client_name"; }}'
+)
 _POSTGRESQL = "include_dir = 'conf.d'\nunix_socket_directories = '{}'\nfsync = off\n"
 
 
@@ -113,7 +116,8 @@ class Operator:
             directory, ["n1"], settings=settings, connect={"ca_config": {"trust_domain": trust_domain}}, grows=True
         )
         (node,) = stack.enter_context(cluster)
-        node.program = new_openssl.CASERVER
+        if new_openssl.NGINX.exists():  # only the stages with ML-DSA need it
+            node.program = new_openssl.CASERVER
         node.extra = [f"-https-port={ports[0]}"]
         cluster.start_ready()
         wait_for("the first token", lambda: node.get("/v1/acl/token/self", token=MANAGEMENT).status == 200 or None)
@@ -151,8 +155,8 @@ class Site:
             f"caserver partners add -service={PARTNER_CLIENT} {self.operator.run('caserver partners string')}"
         )
         self._abroad = self._join_client(self.partner, "billing-1", PARTNER_CLIENT)
-        self.host = self._join_host()
         self.members = [self._join_member(number, token) for number, token in enumerate(tokens)]
+        self.host = self._join_host()
         waiting = [self.host.files("mqtt"), *(member.files("etcd") for member in self.members)]
         wait_for("the commands for the first files", lambda: not any(map(roots_change, waiting)) or None)
         mosquitto = units.mosquitto(self.host)
@@ -160,6 +164,7 @@ class Site:
         stack.enter_context(mosquitto)
         self._etcd = stack.enter_context(ExitStack())
         for unit in self.units[1:]:
+            unit.turn = self.units[1].turn  # a leader needs many seconds to stop while another member is down
             self._etcd.enter_context(unit)
         self._start_python()
         self._create_postgresql()
@@ -186,13 +191,13 @@ class Site:
         with answered(self.address(server), server.request, self._context(server)):
             return "answered"
 
-    def use(self, server: Server) -> str:
-        """Like ``send``, but with the stock client of the application."""
+    def use(self, server: Server, flags: str = "") -> str:
+        """Like ``send``, but with the stock client of the application. Return its output. ``flags`` are for curl."""
         name = f"{server.service}.mesh.internal"
         if server.request.ask.startswith(b"GET "):
             url = f"https://{name}:{server.port}{server.request.ask.split()[1].decode()}"
             call = Call(
-                f"curl -fsS --http1.1 --cacert {self._roots(server)} --cert combined.pem {url}",
+                f"curl -fsS --http1.1 --cacert {self._roots(server)} --cert combined.pem {flags} {url}",
                 name,
                 self.machines(server)[0],
             )
@@ -203,11 +208,19 @@ class Site:
         done = self.call(call, server.client)
         if done.returncode or done.stderr or expected not in done.stdout:
             raise ConnectionError(done.stdout + done.stderr)
-        return "answered"
+        return done.stdout
 
     def served_leaf(self, server: Server, machine: Machine) -> x509.Certificate | None:
+        """Return the leaf on a connection with an answer of the application, or None."""
+        address = (machine.address, machine.port(server.port))
+        with suppress(OSError), answered(address, server.request, self._context(server)) as connection:
+            return x509.load_der_x509_certificate(connection.getpeercert(binary_form=True) or b"")
+        return None
+
+    def served_mldsa_leaf(self, server: Server, machine: Machine) -> x509.Certificate | None:
+        """Return the leaf of a handshake, or None. This costs a process."""
         command = f"openssl s_client -connect {machine.address}:{server.port} -cert combined.pem -cert_chain cert.pem"
-        command += " -starttls postgres" if server.request.before else ""
+        command += " -CAfile roots.pem" + (" -starttls postgres" if server.request.before else "")
         printed = self.call(Call(command, machine.address, machine), server.client).stdout
         found = re.search(r"(?s)-----BEGIN CERTIFICATE.+?END CERTIFICATE-----", printed)
         return load_certificate(found[0]) if found else None
@@ -259,14 +272,13 @@ class Site:
         self._start_postgresql()
         self.operator.type(f"caserver partners remove {PARTNER}")
 
-    def change(self, *lines: str) -> None:
-        """Run commands while the agents are stopped. At their start they follow at once, instead of within a minute."""
+    def change(self, *lines: str) -> list[WorkloadAgent]:
+        """Run commands, and return the stopped agents. At their start they follow at once, instead of within a minute."""
         agents = [agent for machine, agent in self._agents.items() if machine is not self._abroad]
         for agent in agents:
             assert agent.stop() == 0  # after the commands, this could interrupt a restart of etcd
         self.operator.type(*lines)
-        for agent in agents:
-            agent.start()
+        return agents
 
     def call(self, call: Call, service: str, name: str = "") -> subprocess.CompletedProcess[str]:
         """Run a client with the files of a service. With ``name``, it reaches the same server by that name."""
@@ -314,6 +326,8 @@ class Site:
         texts = {"8080": str(backend.port(9000)), "web.internal": LOOPBACK, **FULL}
         ports = sorted({*PORTS, UNPROTECTED.port, *(server.port for server in SERVERS.values())})
         host = self._stack.enter_context(Machine([""], texts, ports=ports))
+        for name in ("nginx", "haproxy", "postgresql"):  # signal 0: the first reload needs no repetition after a pause
+            (host.directory / f"{name}.unit").write_text(f"0 {os.getpid()}\n")
         (host.directory / "lib").mkdir()
         host.environ = {
             "LD_LIBRARY_PATH": f"{host.directory}/lib",

@@ -7,7 +7,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from tests.testkit.traffic.callers import context_of
-from tests.testkit.trials.examples.requests import Request, answered
+from tests.testkit.trials.examples.requests import Request, answered, is_refusal
 
 
 class Way(StrEnum):
@@ -37,9 +37,9 @@ class Thief:
         """Return the ways on which the application answers. A server that is down or silent raises OSError."""
         return {found for way in sorted(tried) if (found := self._try(way))}
 
-    def refresh(self) -> str:
+    def refresh(self, ways: frozenset[Way] = RESUMED) -> str:
         """Replace each session by a newer one, as long as the server gives any."""
-        return ", ".join(sorted(self.ways_in(RESUMED)))
+        return ", ".join(sorted(self.ways_in(ways)))
 
     def _try(self, way: Way) -> Way | None:
         session = self._sessions.get(way)
@@ -50,9 +50,9 @@ class Thief:
                 if not (session and connection.session_reused):
                     return Way.FULL_13 if connection.version() == "TLSv1.3" else Way.FULL_12
                 return way if session.has_ticket else Way.ID_12
-        except ConnectionRefusedError:
-            raise
-        except (ssl.SSLError, ConnectionError):
+        except OSError as error:
+            if not is_refusal(error):
+                raise
             return None
 
 
