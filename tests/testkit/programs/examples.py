@@ -49,6 +49,7 @@ ENDS_WITHIN = 20.0  # seconds that a program may take to stop
 LOG_TAIL = 30  # lines shown of each program when something fails
 # No systemd runs here, so this sends the signal that Debian's unit sends. A restart is the work of ``units.py``.
 SYSTEMCTL = """#!/bin/sh
+[ "$1" = show ] && exec grep -s . "{directory}/system-state"
 unit="{directory}/$2"
 case $1 in try-*) [ -p "$unit.restart" ] || exit 0 ;; esac
 [ "$1" = try-restart ] && exec grep -q started "$unit.restart"

@@ -253,6 +253,8 @@ class Site:
     def prepare_for_mldsa(self) -> None:
         """Do what the guide demands: leave the partner, stop the programs without ML-DSA, and upgrade the others."""
         host = self.host
+        for machine in self._agents:  # the CA's trial waits 15 s for a stopped agent, unless its machine has shut down
+            (machine.directory / "system-state").write_text("stopping\n")
         for machine in (self._abroad, *self.members):
             assert self._agents.pop(machine).stop() == 0
         del self.units[1:]
@@ -356,7 +358,7 @@ class Site:
 
     def _join(self, operator: Operator, machine: Machine, token: str, *services: str) -> None:
         operator.type(f"{token} -out={machine.directory}/join")
-        agent = machine.agent(machine.joining(*services), None, **machine.environ)
+        agent = machine.agent(machine.joining(*services), None, INVOCATION_ID="1", **machine.environ)
         self._agents[machine] = self._stack.enter_context(agent)
 
     def _start_python(self) -> None:
