@@ -7,17 +7,22 @@ import os
 import pwd
 import shutil
 import signal
+import ssl
 import sys
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from msgspec.structs import replace
 
 from caserver.client.probe import Probe
 from caserver.common.awaiting import first
 from caserver.common.environment import SystemClock
 from caserver.common.net.unix_socket import UnixSocket
+from caserver.common.text.fields import Secret
 from caserver.common.workers import DetachedWorkers
 from caserver.host.workload.attestation import ServedSocket, of_everyone
 from caserver.host.workload.check import GRACE, Check
@@ -26,7 +31,9 @@ from caserver.host.workload.given import Given
 from caserver.host.workload.grpc_server import serve
 from caserver.host.workload.settings import Workload
 from caserver.pki.effect_report import Obstacle
-from tests.testkit.doubles.identities import Host
+from caserver.pki.keys import public_key_der
+from tests.testkit.builders import mesh
+from tests.testkit.doubles.identities import ROOT_KEYS, Host
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.examples import (
     ENVOY,
@@ -219,16 +226,34 @@ async def test_a_healthy_nginx_is_never_accused_or_reloaded():
     assert (results, repeated) == (["verified", "verified", "other protocol", "other protocol", "closed"], [])
 
 
+def with_mldsa_key(given):
+    """Return the identity with a leaf that OpenSSL before 3.5 cannot present."""
+    key = MLDSA65PrivateKey.generate()
+    template = replace(mesh.order("edge", start=datetime.now(UTC)), public_key=public_key_der(key.public_key()))
+    signed = mesh.leaf(ssl.DER_cert_to_PEM_cert(given.bundle.roots[0]), ROOT_KEYS[0], template)
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    return replace(given, leaf=replace(given.leaf, chain=(ssl.PEM_cert_to_DER_cert(signed),), key=Secret(pem)))
+
+
 @pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
-async def test_a_withdrawn_root_is_found_although_the_program_does_not_name_it():
+@pytest.mark.parametrize(
+    ("former_root", "obstacle"),
+    [("is kept", Obstacle.NOT_LOADED), ("is kept for a partner", None), ("is gone with its ML-DSA leaf", None)],
+)
+async def test_a_former_root_that_the_program_does_not_name(former_root, obstacle):
     host = Host("edge")
     before = after(host, "edge")
     given = after(host, "edge", host.add_root, host.renew, host.shorten, host.withdraw)
+    hidden = before if "kept" in former_root else given
+    if "partner" in former_root:
+        given = replace(given, foreign=(replace(before.bundle, trust_domain="eu.example.org"),))
+    if "ML-DSA" in former_root:
+        before = with_mldsa_key(before)
     changed = asyncio.Event()
 
     with application() as backend, Machine([""], {"8080": str(backend), "web.internal": LOOPBACK}) as machine:
         workload = Workload("edge", directory=machine.files("edge"), check=(LOOPBACK, machine.port(8444)))
-        write_files(workload, workload.directory, before.leaf, before.bundle)
+        write_files(workload, workload.directory, hidden.leaf, hidden.bundle)
         copy = shutil.copy(workload.directory / "roots.pem", machine.directory)
         write_files(workload, workload.directory, given.leaf, given.bundle)
         settings = machine.example("haproxy/haproxy.cfg")
@@ -244,6 +269,7 @@ async def test_a_withdrawn_root_is_found_although_the_program_does_not_name_it()
             files=[machine.directory / "checked"],
         )
         check.expect(before, is_loading=True)
-        await first(check.run(), look(check, changed, given))
+        async with asyncio.timeout(30):
+            await first(check.run(), look(check, changed, given))
 
-    assert (check.chain, check.obstacle) == (given.leaf.chain, Obstacle.NOT_LOADED)
+    assert (check.chain, check.obstacle) == (given.leaf.chain, obstacle)

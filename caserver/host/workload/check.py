@@ -41,8 +41,9 @@ from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Address, Given, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_roots
-from caserver.pki.certificates import read_all
+from caserver.pki.certificates import public_key_der, read_all
 from caserver.pki.effect_report import Obstacle
+from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.post_quantum.trial import Trial, Verdict
 
 GRACE = 8.0  # seconds that a program may need to load its files, or to start
@@ -326,13 +327,13 @@ class Check:
             is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
             if has_roots is not False and first.request and chain == leaf.chain:
                 # The program asks for a certificate, so its answers to former leaves show which roots it has.
-                earlier = self._unexpired(former)
-                revoked = peer_roots.only_below(gone, roots, earlier)
-                is_proof = is_proof or bool(revoked)
+                earlier = self._usable(former)
+                is_proof = is_proof or bool(peer_roots.only_below(gone, roots, earlier))
                 accepts = partial(self._accepts, found.name)
                 if proven:
                     has_roots = has_roots or proven.has_roots
                 elif has_roots:  # it may trust more roots than it names, as with HAProxy's ca-verify-file
+                    revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
                     has_roots = not peer_roots.admits_any(revoked, accepts)
                 else:
                     own = _loaded(leaf.chain), leaf.key
@@ -344,10 +345,11 @@ class Check:
             return _Sight(error=str(exc))
         return _Sight(chain, has_roots, is_proof=is_proof, needs_proof=bool(gone), asked_for=found.asked_for)
 
-    def _unexpired(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
-        """Return chain and key of the former leaves that are still valid. The refusal of an expired leaf proves nothing."""
+    def _usable(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
+        """Return chain and key of the former leaves that we can present. The refusal of an expired leaf proves nothing."""
         now = self._clock.now().timestamp()
-        return [(_loaded(each.leaf.chain), each.leaf.key) for each in former if each.leaf.not_after > now]
+        leaves = (given.leaf for given in former if given.leaf.not_after > now)
+        return [(_loaded(leaf.chain), leaf.key) for leaf in leaves if _can_present(leaf)]
 
     def _accepts(self, server_name: Name, chain: peer_roots.Chain, key: Secret) -> bool:
         """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
@@ -359,6 +361,15 @@ class Check:
             if not handshake.has_hung_up:
                 return handshake.error is None
         return False
+
+
+def _can_present(leaf: Leaf) -> bool:
+    """Return whether our OpenSSL can use the key of a leaf. It need not know the signatures in the chain."""
+    if not name_of_key(public_key_der(x509.load_der_x509_certificate(leaf.chain[0]))):
+        return True
+    from caserver.pki.post_quantum.library import has_mldsa  # noqa: PLC0415 - most meshes have no ML-DSA
+
+    return has_mldsa()
 
 
 def _gone_roots(given: Given, former: Sequence[Given]) -> list[x509.Certificate]:

@@ -67,6 +67,10 @@ class NameSearch:
 def _site_with_request(leaf: Leaf, names: Iterable[Name], shake: Callable[[Name], Handshake]) -> Found | None:
     for name in names:
         handshake = shake(name)
+        if not _may_depend_on_name(
+            handshake
+        ):  # the result holds until the next leaf, so one timeout must not decide it
+            handshake = shake(name)
         if handshake.request and _shows(handshake, leaf.spiffe_id):
             return Found(handshake, name, _listed(name))
         if not _may_depend_on_name(handshake):

@@ -88,6 +88,20 @@ async def test_the_search_for_client_certificates_is_made_once_and_accuses_nobod
     assert {*asked} == {ASKED[0]}
 
 
+async def test_one_timeout_does_not_hide_the_site_with_client_certificates(rig):
+    failures = [Handshake(error=TimeoutError())]
+
+    def shake(name, *_, **__):
+        if name != ASKED[1]:
+            return replace(Rig.shake(rig), request=b"")
+        return failures.pop() if failures else Rig.shake(rig)
+
+    rig.shake = shake
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(60)
+        assert rig.effect.verified
+
+
 async def test_another_certificate_under_all_names_is_a_failure_that_lists_them(rig):
     serve_only(rig, [], other_certificate())
     with capture_logs() as logs:
