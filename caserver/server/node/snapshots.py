@@ -17,6 +17,7 @@ from msgspec import structs
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import Caller
@@ -129,8 +130,10 @@ class Backups:
             is_own = self._keys.origin(state) == self._keys.origin(snapshot)
         report = restore_report(state, snapshot, after, now, is_own=is_own)
         known = set(stored_risks(state.acl))
-        risks = (f"after the restore, {risk.text}" for risk in stored_risks(after.acl) if risk not in known)
-        return structs.replace(report, warnings=(*report.warnings, *risks))
+        if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
+            warning = f"after the restore, {first_few(problems)}. For the remedy, then run: caserver connect ca doctor"
+            return structs.replace(report, warnings=(*report.warnings, warning))
+        return report
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
         """Store all pieces in the log; return the request that puts them in force."""

@@ -38,6 +38,7 @@ async def test_an_open_rule_works_and_is_named_until_it_is_corrected(world, run,
 
     for printed in (created, updated, await run("doctor", None), await run("review", None)):
         assert f"{rule_id} of the auth method cloud {OPEN}" in " ".join(printed.split())
+    assert "delete-logins" not in created
     assert "caserver tokens delete-logins" in " ".join((await run("doctor", None)).split())
     assert (await attempt(world, github("other"), send)).status == 200
 

@@ -36,7 +36,7 @@ def risks_of(method: AuthMethod, rules: Iterable[BindingRule]) -> Iterator[Login
         yield risk
 
 
-def open_rules(method: AuthMethod, rules: Iterable[BindingRule], *, are_stored: bool = True) -> Iterator[LoginRisk]:
+def open_rules(method: AuthMethod, rules: Iterable[BindingRule], *, are_new: bool = False) -> Iterator[LoginRisk]:
     """Yield a risk for each valid rule that does not exclude the other customers of a shared issuer.
 
     A claim in the name of the service excludes nobody: another customer can take the name of a service as its own.
@@ -52,7 +52,7 @@ def open_rules(method: AuthMethod, rules: Iterable[BindingRule], *, are_stored: 
                 f"the binding rule {rule.id} of the auth method {method.name} is open to other customers of {issuer.name}: "
                 f"all customers share one issuer, so others can get the service {rule.bind_name}"
             )
-            remedy = _remedy(issuer, claims) + (_AFTERWARDS if are_stored else "")
+            remedy = _remedy(issuer, claims) + ("" if are_new else _AFTERWARDS)
             yield LoginRisk("BindingRuleOpen", rule.id, printable(problem), remedy)
 
 

@@ -73,7 +73,7 @@ def check_machine_rule(rule: BindingRule, method: AuthMethod) -> None:
     issuer = cloud_issuer(method.config.bound_issuer)
     if not (method.config.machine_claim and issuer and issuer.customer_claims):
         return
-    if risk := next(open_rules(method, [rule], are_stored=False), None):
+    if risk := next(open_rules(method, [rule], are_new=True), None):
         raise InvalidRequest(
             f"Invalid Binding Rule: the rule admits every customer of {issuer.name}, because all customers get their JWTs "
             f"from one issuer; {risk.remedy}"

@@ -183,5 +183,7 @@ async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule |
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.rule.modify_index)
     method = node.log.state.acl.auth_method(answer.rule.auth_method)
-    warnings = tuple(risk.text for risk in open_rules(method, [answer.rule])) if is_checked and method else ()
+    is_new = isinstance(request, CreateBindingRule)
+    risks = open_rules(method, [answer.rule], are_new=is_new) if is_checked and method else ()
+    warnings = tuple(risk.text for risk in risks)
     return json_reply(node, call, replace(BindingRuleAnswer.of(answer.rule), warnings=warnings))

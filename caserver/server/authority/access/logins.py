@@ -199,7 +199,7 @@ def _check_rule(rule: BindingRule, method: AuthMethod) -> None:
     check_rule(rule, method.config)
     check_machine_rule(rule, method)
     for risk in open_rules(method, [rule]):
-        _log.warning("a binding rule admits strangers", rule=rule.id, problem=risk.text)
+        _log.warning("a binding rule admits strangers", rule=rule.id, problem=risk.problem)
 
 
 def _check_type(given: str, known: AuthMethod | None) -> None:
