@@ -61,10 +61,11 @@ def test_arguments_become_path_query_and_body():
     ]
 
 
-async def test_the_example_of_the_manual_prints_a_leaf_and_the_root(monkeypatch, capsys):
+@pytest.mark.parametrize("prefix", ["CONSUL", "CASERVER"])
+async def test_the_example_of_the_manual_prints_a_leaf_and_the_root(monkeypatch, capsys, prefix):
     async with guarded() as world:
         monkeypatch.setenv("CONSUL_HTTP_ADDR", "{}:{}".format(*world.server.addresses[0]))
-        monkeypatch.setenv("CASERVER_HTTP_TOKEN", MASTER)
+        monkeypatch.setenv(f"{prefix}_HTTP_TOKEN", MASTER)
         await asyncio.to_thread(runpy.run_path, str(ROOT / "deploy/examples/python-api/leaf.py"))
 
     assert capsys.readouterr().out.count("BEGIN CERTIFICATE") == 2
