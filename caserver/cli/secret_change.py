@@ -79,7 +79,8 @@ def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     if parsed.text("round") not in ("1", "2", "3"):
         raise UsageError("give -round=1, -round=2 or -round=3")
-    number, timeout = int(parsed.text("round")), parsed.seconds("timeout", _RELOAD_SECONDS)
+    number = int(parsed.text("round"))
+    timeout = parsed.seconds("timeout", _RELOAD_SECONDS)
     path = Path(environ.get("CASERVER_CLUSTER_SECRET_FILE") or places.SECRET)
     try:
         secret, file = read_text(None).strip(), SecretFile(path)
@@ -145,7 +146,8 @@ class _Change:
 
     def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
         self._parsed, self._environ = parsed, environ
-        self._folder, self._timeout = Path(parsed.text("dir")), parsed.seconds("timeout", 120.0)
+        self._folder = Path(parsed.text("dir"))
+        self._timeout = parsed.seconds("timeout", 120.0)
         self._api = following(parsed, environ)
         self._files = Folder.at(self._folder)
         self._secret = self._key = self._beside = ""

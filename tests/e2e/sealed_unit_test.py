@@ -20,7 +20,8 @@ ROLE = "/etc/transit-role"
 SECRET, AGENT = "/etc/caserver/cluster_secret", "/etc/caserver/conf.d/agent.hcl"
 HIDDEN = "/tmp/role"  # noqa: S108 - the user caserver can read it, but the unit has another /tmp
 BAO = f"BAO_ADDR=http://{ADDRESS} BAO_TOKEN={ROOT_TOKEN} bao"
-HIDE, SHOW = f"ln -sf {HIDDEN} {ROLE}", f"cp --remove-destination {HIDDEN} {ROLE}"
+HIDE = f"ln -sf {HIDDEN} {ROLE}"
+SHOW = f"cp --remove-destination {HIDDEN} {ROLE}"
 
 
 @pytest.fixture

@@ -258,7 +258,7 @@ def test_a_selector_that_passes_matches_no_stranger():
             f"{chance.choice(('', 'not '))}({selector(depth - 1)} {chance.choice(('and', 'or'))} {selector(depth - 1)})"
         )
 
-    passed = [each for each in (selector(3) for _ in range(400)) if requires_own_value(each, is_own)]
+    passed = [text for text in (selector(3) for _ in range(400)) if requires_own_value(text, is_own)]
 
     assert len(passed) > 20
     assert [each for each in passed if any(map(parse_selector(each).matches, strangers))] == []
@@ -272,4 +272,4 @@ def test_the_commands_of_the_guide_need_no_shell(tmp_path, monkeypatch):
 
     commands = [read_command(each, pytest.fail) for each in re.findall(r"-jwt-command='(.+?)'", page(GUIDE))]
 
-    assert [each[-1].rpartition("=")[2] for each in commands] == ["ES384", "full"]
+    assert [command[-1].rpartition("=")[2] for command in commands] == ["ES384", "full"]

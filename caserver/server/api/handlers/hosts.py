@@ -41,7 +41,9 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     heading = "Bad request: join token decoding failed: "
     given = decode(call.text, JoinTokenRequest, heading)
     host_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
-    name, uses, lifetime = given.host_name, UNSET if given.uses == 1 else given.uses, seconds(given.ttl, heading, "TTL")
+    name = given.host_name
+    uses = UNSET if given.uses == 1 else given.uses
+    lifetime = seconds(given.ttl, heading, "TTL")
     if name is not UNSET or uses is not UNSET:
         require_level(node.log.state, node.log.leadership, NAMES_LEVEL, "Uses" if name is UNSET else "HostName")
     request = CreateJoinToken(host_id, secret, given.services, given.description, lifetime, name, uses)

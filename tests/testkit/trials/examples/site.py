@@ -55,7 +55,7 @@ from tests.testkit.trials.examples.table import PARTNER_CLIENT, PYTHON, SERVERS,
 NEEDS = ("curl", "etcd", "etcdctl", "go", "haproxy", "mosquitto", "mosquitto_pub", "nginx", "psql")
 RESOLVER = next(Path("/usr/lib").glob("*/libnss_wrapper.so"), None)  # gives one process its own hosts file
 SERVICES = ("web", "shop", "edge", "db", "payments", "orders", "mqtt", "intruder")
-MEMBERS = {f"10.0.0.{each}": f"127.0.0.{each}" for each in (11, 12, 13)}
+MEMBERS = {f"10.0.0.{number}": f"127.0.0.{number}" for number in (11, 12, 13)}
 GRANTED = "db.example.org"  # in "Other cases" of the guide
 WRONG_NAME = "other.mesh.internal"
 TO_WRONG_NAME = 8447  # port of a second nginx/client.conf, which expects that name
@@ -76,19 +76,19 @@ _POSTGRESQL = "include_dir = 'conf.d'\nunix_socket_directories = '{}'\nfsync = o
 
 def missing() -> list[str]:
     """Return what this machine lacks."""
-    programs = [str(each) for each in (*NEEDS, ENVOY, POSTGRESQL / "initdb") if not shutil.which(each)]
+    programs = [str(program) for program in (*NEEDS, ENVOY, POSTGRESQL / "initdb") if not shutil.which(program)]
     return programs + ["libnss-wrapper"] * (RESOLVER is None) + ["root"] * (os.geteuid() != 0)
 
 
 def commands(heading: str) -> list[str]:
     """Return the commands of a section of the guide."""
-    return [str(each) for each in steps(f"guides/applications.md#{heading}")]
+    return [str(step) for step in steps(f"guides/applications.md#{heading}")]
 
 
 def clients() -> dict[str, str]:
     """Return the check of each program, for the directory of a service and with names that resolve."""
     *_, haproxy, mosquitto, etcd = commands("other-programs")
-    nginx = next(each for each in steps("guides/services.md#check") if each.startswith("curl "))
+    nginx = next(step for step in steps("guides/services.md#check") if step.startswith("curl "))
     psql = commands("check")[0].replace("db.mesh.internal", GRANTED)
     found = {"postgresql": psql, "nginx": nginx, "haproxy": haproxy, "mosquitto": mosquitto, "etcd": etcd}
     places = r"\\\n|/run/caserver/\w+/|hostaddr=\S+|--connect-to \S+"
@@ -340,7 +340,7 @@ class Site:
         blocks = re.sub(r'directory = "(.+/(?:web|shop))"', r'\g<0>\n  socket = "\1.sock"', file.read_text())
         file.write_text(blocks + host.adapt(_FILES.format("intruder")))
         # With this address, only its name keeps the intruder from the peer ports.
-        flags = " ".join([*(f"-service={each}" for each in SERVICES), f"-ip=intruder={LOOPBACK} -shared"])
+        flags = " ".join([*(f"-service={service}" for service in SERVICES), f"-ip=intruder={LOOPBACK} -shared"])
         self._join(self.operator, host, f"caserver acl join-token create {flags}", *SERVICES)
         return host
 
@@ -399,8 +399,8 @@ class Site:
         file.write_text(text.replace(bind, bind + control))
 
     def _configure_nginx(self) -> None:
-        server, client = (self.host.example(f"nginx/{each}.conf").read_text() for each in ("server", "client"))
-        ports = (f":{self.host.port(each)};" for each in (9001, TO_WRONG_NAME))
+        server, client = (self.host.example(f"nginx/{name}.conf").read_text() for name in ("server", "client"))
+        ports = (f":{self.host.port(port)};" for port in (9001, TO_WRONG_NAME))
         wrong = client.replace("web.mesh.internal", WRONG_NAME).replace(*ports)
         (self.host.directory / "conf.d/mesh.conf").write_text(_NGINX_HTTP + server + client + wrong)
         (self.host.directory / "ticket.key").write_bytes(os.urandom(80))

@@ -212,7 +212,8 @@ class TestCommands:
         def files(directory):
             return {name: (directory / name).read_bytes() for name in FILES if (directory / name).exists()}
 
-        data, manual = tmp_path / "data", (ROOT / "deploy/older-releases.md").read_text()
+        data = tmp_path / "data"
+        manual = (ROOT / "deploy/older-releases.md").read_text()
         (script,) = re.findall(r"```sh\n(.+?)```", manual, re.DOTALL)
         assert main(["operator", "migrate", config, "-without-acls"], {}) == 0
         later = files(data)
