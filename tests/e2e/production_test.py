@@ -359,7 +359,8 @@ def test_recovery_replaces_a_lost_server(reader: Reader, site: Site) -> None:
 def test_a_new_machine_replaces_a_server_which_systemd_then_leaves_stopped(reader: Reader, site: Site) -> None:
     removed, new = site["ca2"], site["ca4"]
     for step in (*steps("guides/servers.md#add-a-server"), *steps("guides/servers.md#remove-a-server")):
-        code, printed = reader.attempt("ca4" if step.machine == "ca4" else "admin", step)
+        command = step.replace("10.0.0.8", new.address)  # the host shop stands in for the new machine
+        code, printed = reader.attempt("ca4" if step.machine == "ca4" else "admin", command)
         assert code == 0, printed
 
     wait_until_healthy(site["admin"])
