@@ -136,7 +136,15 @@ def test_a_rotation_within_vault_shows_only_a_warning(site):
 def test_routine_work_shows_no_failure(site):
     with site.watched() as seen:
         site.restart_servers()
-        site.vault.active().stop()
+        active = site.vault.active()
+        standbys = site.vault.standbys()
+        for standby in standbys:  # callers within a second share one trial, so a quick failover may go unseen
+            standby.pause()
+        active.stop()
+        assert not site.signs()
+        wait_for("a failed trial", lambda: ("SigningFails", "pending") in seen or None)
+        for standby in standbys:
+            standby.resume()
         site.doctor()
         assert site.signs()
         site.type("caserver config set Provider=consul")
