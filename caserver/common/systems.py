@@ -1,4 +1,4 @@
-"""Which operating system this is, and the one sentence for a feature that needs another."""
+"""Detects the operating system, and refuses features that need another system."""
 
 from __future__ import annotations
 

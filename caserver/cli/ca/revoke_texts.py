@@ -177,8 +177,5 @@ def _pods(report: Report) -> list[str]:
 
 
 def _warnings(report: Report) -> list[str]:
-    return (
-        ["\n".join(["Warnings:", *(f"  {with_sessions(text)}" for text in report["Warnings"])])]
-        if report["Warnings"]
-        else []
-    )
+    lines = [f"  {with_sessions(text)}" for text in report["Warnings"]]
+    return ["\n".join(["Warnings:", *lines])] if lines else []

@@ -8,7 +8,7 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
 from caserver.server.acl.auth_methods import usual_form
 from caserver.server.acl.issuers.risks import open_rules
-from caserver.server.acl.issuers.table import cloud_issuer, cloud_of
+from caserver.server.acl.issuers.table import cloud_issuer
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 
 _CLAIM_MAX = 256  # characters
@@ -28,7 +28,7 @@ def check_machine_claim(config: JWTConfig) -> None:
 
 def _faults(config: JWTConfig, given: str) -> Iterator[str]:
     issuer = cloud_issuer(config.bound_issuer)
-    cloud = cloud_of(config.bound_issuer)
+    cloud = issuer.cloud if issuer else None
     claim = usual_form(given)
     field = f'MachineClaim "{printable(given[:_CLAIM_MAX])}"'
     if not config.bound_issuer:

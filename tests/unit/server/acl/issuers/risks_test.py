@@ -1,4 +1,4 @@
-"""Which rules and machine claims are unsafe with which issuer."""
+"""Unsafe binding rules and machine claims, for each known issuer."""
 
 import re
 
