@@ -305,6 +305,56 @@ async def test_a_leader_that_is_lost_during_a_look_is_pending(site):
     assert await site.of_route() == {"NoLeader": "pending"}
 
 
+@pytest.mark.parametrize("was_leader", [True, False], ids=["handover", "election"])
+async def test_a_new_leader_during_a_scrape_is_not_unreachable(was_leader):
+    async with site_of() as site:
+        world = site.world
+        await site.checks()  # makes the first trial
+        if not was_leader:
+            world.log.step_down()
+
+        def elect_n2():
+            world.hop.before = lambda: None
+            world.hop.servers["n2"].node.log.become_leader()
+
+        world.hop.before = elect_n2  # after n1 has decided to count the findings itself
+
+        assert await site.of_metric() == {"NoLeader": "pending"}
+
+
+async def test_a_leader_that_learns_of_its_end_from_a_scrape_is_not_unreachable(site):
+    await site.checks()  # makes the first trial
+    log = site.world.leader_log
+    log.fresh_until = 0.0  # so each read needs a barrier
+
+    def lose_quorum():
+        log.unproven = True
+
+    log.tripwire.arm(2 if site.world.log is log else 3, lose_quorum)  # a follower's own read comes first
+
+    assert await site.of_metric() == {"NoLeader": "pending"}
+
+
+async def test_a_leader_without_a_quorum_does_not_blame_the_forward_port():
+    async with site_of() as site:
+        await site.checks()  # makes the first trial
+        site.world.log.fresh_until = 0.0
+        site.world.log.unproven = True
+
+        assert await site.while_time_passes(site.of_route()) == {"NoLeader": "pending"}
+
+
+async def test_requests_that_fail_between_elections_do_not_blame_the_forward_port():
+    async with site_of("n2") as site:
+        del site.world.hop.servers["n1"]
+        site.world.hop.before = site.world.leader_log.become_leader  # the same server, in a new term
+
+        await site.while_time_passes(site.of_metric())  # a scrape does not wait for the result
+
+        assert await site.while_time_passes(site.of_route()) == {"NoLeader": "pending"}
+        assert await site.while_time_passes(site.of_metric()) == {}
+
+
 async def test_separate_elections_do_not_add_up():
     async with site_of() as site:
         for _ in range(3):

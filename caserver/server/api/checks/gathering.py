@@ -31,6 +31,7 @@ from caserver.server.operations.ca import Expiry, ReadCleanups, ReadForecast, Re
 from caserver.server.operations.cluster import ReadIndex, ReadServers
 from caserver.server.operations.health import ReadCondition
 from caserver.server.operations.request import Request
+from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, MANAGEMENT_ID
 
@@ -63,12 +64,13 @@ class Gathering:
     async def facts(self) -> Facts:
         """Return the facts. The trials come first, so that no other part shows a fault that they have found repaired."""
         facts = self._facts
+        leadership = self._node.log.leadership
         silent = await self._read_conditions()
         if self._node.log.leadership.leader is not None:  # otherwise a request would wait for an election
             with self._part(_OF_LEADER):
                 await self._read_leader()
         if not facts.is_led:
-            await self._read_without_leader()
+            await self._read_without_leader(leadership)
         self._note_silent(silent)
         await self._read_state()
         self._read_tokens()
@@ -127,13 +129,13 @@ class Gathering:
                 revocation = _plain(RevocationStatus.of(report, node.log.state))
                 facts.revocation = revocation if revocation["RootIDs"] else {}
 
-    async def _read_without_leader(self) -> None:
+    async def _read_without_leader(self, at_start: Leadership) -> None:
         node = self._node
         facts = self._facts
-        if node.log.leadership.leader is None:
-            facts.unread[_OF_LEADER] = "no leader is known"
-        else:
+        if follows_same_leader(at_start, node.log.leadership):
             facts.leader_fault = facts.unread[_OF_LEADER]
+        else:
+            facts.unread[_OF_LEADER] = "no leader is known"
         await self._read_forecast(node.expiries())
         with self._part("the servers"):
             found = servers(await node.raft.status(), now=node.clock.now().timestamp())
@@ -197,6 +199,14 @@ class Gathering:
         """Return the answer of a route that needs only the state of this server."""
         body = (await handler(self._node, _OWN_READ)).body
         return json.decode(body.plain) if body else {}
+
+
+def follows_same_leader(before: Leadership, now: Leadership) -> bool:
+    """Return whether one other server was the leader all the time. Only then does a failed request show a broken connection.
+
+    Each handover or election makes some requests fail, and that must raise no alarm.
+    """
+    return now.leader not in {None, now.node} and (now.leader, now.term) == (before.leader, before.term)
 
 
 def _plain(document: object) -> Any:

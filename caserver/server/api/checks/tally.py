@@ -15,7 +15,7 @@ from caserver.health.codes import CODES
 from caserver.health.judgement import judge
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import NodeView
-from caserver.server.api.checks.gathering import Gathering
+from caserver.server.api.checks.gathering import Gathering, follows_same_leader
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.health import CountFindings, FindingsCounted
 from caserver.server.operations.table import Handlers
@@ -85,11 +85,12 @@ class Tally:
 
 
 async def _of_leader(node: NodeView) -> FindingsCounted:
-    """Ask the leader for its counts. The first request waits out an election, so its failure is a fault."""
+    """Ask the leader for its counts. The first request waits out an election, and tries the connection."""
+    leadership = node.log.leadership
     try:
         await node.leader.execute(Caller(), ReadIndex())
     except CaserverError:
-        return _UNKNOWN if node.log.leadership.leader is None else _CUT_OFF
+        return _CUT_OFF if follows_same_leader(leadership, node.log.leadership) else _UNKNOWN
     if node.log.state.level < CountFindings.operation.level:
         return FindingsCounted(())
     leader = node.log.leadership.leader
