@@ -131,7 +131,9 @@ class Backups:
         report = restore_report(state, snapshot, after, now, is_own=is_own)
         known = set(stored_risks(state.acl))
         if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
-            warning = f"after the restore, {first_few(problems)}. For the remedy, then run: caserver connect ca doctor"
+            warning = (
+                f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver connect ca doctor"
+            )
             return structs.replace(report, warnings=(*report.warnings, warning))
         return report
 
