@@ -140,11 +140,13 @@ def test_routine_work_shows_no_failure(site):
         standbys = site.vault.standbys()
         for standby in standbys:  # callers within a second share one trial, so a quick failover may go unseen
             standby.pause()
-        active.stop()
-        assert not site.signs()
-        wait_for("a failed trial", lambda: ("SigningFails", "pending") in seen or None)
-        for standby in standbys:
-            standby.resume()
+        try:
+            active.stop()
+            assert not site.signs()
+            wait_for("a failed trial", lambda: ("SigningFails", "pending") in seen or None)
+        finally:
+            for standby in standbys:
+                standby.resume()
         site.doctor()
         assert site.signs()
         site.type("caserver config set Provider=consul")
