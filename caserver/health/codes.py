@@ -336,8 +336,10 @@ CODES = READY_CODES | {
         _WARNING,
     ),
     "LeaderUnreachable": Code(
-        "This server knows the leader, but its requests to the leader fail. So its clients get no new leaves.",
+        "This server knows the leader, but its requests to the leader fail. So its clients get no new leaves. A follower "
+        "whose leader has not changed reports the failure at once.",
         "check that this server reaches the forward port of the leader, and read the logs of both",
+        grace=GRACE,
     ),
     "ServerSilent": Code(
         "A server is connected, but has not reported the result of its trial.",

@@ -70,6 +70,7 @@ class Facts:
     problems: Any = ()  # the Degraded of /v1/status/ready
     is_led: bool = True  # health and forecast are those of the leader
     leader_fault: str = ""  # why the requests to a known leader have failed
+    is_cut_off: bool = False  # no change of the leader can explain ``leader_fault``
     lag: str = ""  # why the state of the server that answers is outdated
     health: Any = field(default_factory=dict)
     forecast: Any = field(default_factory=dict)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from math import inf
 from typing import Any
 
 from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problems
@@ -62,7 +63,7 @@ def _without_leader(facts: Facts, here: Condition) -> Iterator[Any]:
     if facts.lag:
         yield {"Code": "ServerBehind", "Reason": facts.lag, "Lasted": 0.0}
     if facts.leader_fault:
-        yield {"Code": "LeaderUnreachable", "Reason": facts.leader_fault}
+        yield {"Code": "LeaderUnreachable", "Reason": facts.leader_fault, "Lasted": inf if facts.is_cut_off else 0.0}
     elif not (facts.is_led or any(fault.code == "NoLeader" for fault in here.faults)):  # it was lost during the look
         yield {"Code": "NoLeader", "Reason": "no leader is known", "Lasted": 0.0}
 

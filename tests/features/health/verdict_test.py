@@ -15,10 +15,12 @@ from caserver.cli.flags import Parsed
 from caserver.cli.waiting import local_time
 from caserver.errors import ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
+from caserver.server.api.checks.gathering import follows_same_leader
 from caserver.server.node.frames import encode_answer
 from caserver.server.node.survey import REFRESH
 from caserver.server.operations.cluster import ReadAt
 from caserver.server.providers.ports import Health
+from caserver.server.raft.ports import Leadership
 from tests.contract.acl_world import get, put, secret_of
 from tests.contract.revoking import read
 from tests.contract.world import running
@@ -306,7 +308,7 @@ async def test_a_leader_that_is_lost_during_a_look_is_pending(site):
 
 
 @pytest.mark.parametrize("was_leader", [True, False], ids=["handover", "election"])
-async def test_a_new_leader_during_a_scrape_is_not_unreachable(was_leader):
+async def test_a_new_leader_during_a_scrape_is_no_failure(was_leader):
     async with site_of() as site:
         world = site.world
         await site.checks()  # makes the first trial
@@ -319,10 +321,10 @@ async def test_a_new_leader_during_a_scrape_is_not_unreachable(was_leader):
 
         world.hop.before = elect_n2  # after n1 has decided to count the findings itself
 
-        assert await site.of_metric() == {"NoLeader": "pending"}
+        assert await site.of_metric() == {"LeaderUnreachable": "pending"}
 
 
-async def test_a_leader_that_learns_of_its_end_from_a_scrape_is_not_unreachable(site):
+async def test_a_leader_that_learns_of_its_end_from_a_scrape_is_no_failure(site):
     await site.checks()  # makes the first trial
     log = site.world.leader_log
     log.fresh_until = 0.0  # so each read needs a barrier
@@ -332,27 +334,46 @@ async def test_a_leader_that_learns_of_its_end_from_a_scrape_is_not_unreachable(
 
     log.tripwire.arm(2 if site.world.log is log else 3, lose_quorum)  # a follower's own read comes first
 
-    assert await site.of_metric() == {"NoLeader": "pending"}
+    assert await site.of_metric() == {"LeaderUnreachable": "pending"}
 
 
-async def test_a_leader_without_a_quorum_does_not_blame_the_forward_port():
+async def after_the_grace(site):
+    """Look without a pause until the grace is over, and return the last findings."""
+    ends = site.world.clock.monotonic() + GRACE
+    while site.world.clock.monotonic() < ends:
+        await site.while_time_passes(site.of_route())
+    return await site.while_time_passes(site.of_route())
+
+
+async def test_a_leader_whose_reads_fail_is_pending_and_then_a_failure():
     async with site_of() as site:
         await site.checks()  # makes the first trial
         site.world.log.fresh_until = 0.0
         site.world.log.unproven = True
 
-        assert await site.while_time_passes(site.of_route()) == {"NoLeader": "pending"}
+        assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "pending"}
+        assert await after_the_grace(site) == {"LeaderUnreachable": "failure"}
 
 
-async def test_requests_that_fail_between_elections_do_not_blame_the_forward_port():
+async def test_requests_that_fail_between_elections_are_pending_and_then_a_failure():
     async with site_of("n2") as site:
         del site.world.hop.servers["n1"]
         site.world.hop.before = site.world.leader_log.become_leader  # the same server, in a new term
 
         await site.while_time_passes(site.of_metric())  # a scrape does not wait for the result
 
-        assert await site.while_time_passes(site.of_route()) == {"NoLeader": "pending"}
+        assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "pending"}
         assert await site.while_time_passes(site.of_metric()) == {}
+        assert 'code="NotChecked"' in (await site.while_time_passes(get(site.world, METRICS))).text
+        assert await after_the_grace(site) == {"LeaderUnreachable": "failure"}
+
+
+def test_a_leader_that_becomes_known_within_its_term_was_not_followed_before():
+    before = Leadership("n2", leader=None, term=2, is_leader=False)
+    now = Leadership("n2", leader="n1", term=2, is_leader=False)
+
+    assert not follows_same_leader(before, now)
+    assert follows_same_leader(now, now)
 
 
 async def test_separate_elections_do_not_add_up():

@@ -132,8 +132,10 @@ class Gathering:
     async def _read_without_leader(self, at_start: Leadership) -> None:
         node = self._node
         facts = self._facts
-        if follows_same_leader(at_start, node.log.leadership):
+        leadership = node.log.leadership  # the thread of Raft can change it between any two reads
+        if leadership.leader is not None and _OF_LEADER in facts.unread:
             facts.leader_fault = facts.unread[_OF_LEADER]
+            facts.is_cut_off = follows_same_leader(at_start, leadership)
         else:
             facts.unread[_OF_LEADER] = "no leader is known"
         await self._read_forecast(node.expiries())
