@@ -373,7 +373,17 @@ def test_a_leader_that_becomes_known_within_its_term_was_not_followed_before():
     now = Leadership("n2", leader="n1", term=2, is_leader=False)
 
     assert not follows_same_leader(before, now)
+    assert not follows_same_leader(before, before)
     assert follows_same_leader(now, now)
+
+
+async def test_a_leader_that_is_lost_during_a_request_is_not_unreachable(site):
+    await site.checks()  # makes the first trial
+    log = site.world.leader_log
+    log.fresh_until = 0.0  # so each read needs a barrier
+    log.tripwire.arm_at("barrier", log.step_down)
+
+    assert await site.while_time_passes(site.of_route()) == {"NoLeader": "pending"}
 
 
 async def test_separate_elections_do_not_add_up():
