@@ -22,7 +22,7 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
     """Run one command; ``arguments`` without the program's name."""
     if arguments is None:  # the process is ours
-        from caserver.cli.garbage import collect_rarely  # noqa: PLC0415 - reloads are held before any other module loads
+        from caserver.cli.frame.garbage import collect_rarely  # noqa: PLC0415 - reloads are held before any other module loads
 
         collect_rarely()
     from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after that

@@ -10,16 +10,16 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from caserver.cli import overview
-from caserver.cli.api import CallFailed, described
-from caserver.cli.causes import for_people
-from caserver.cli.first_root import NO_TOKENS, may_lack_root, why_no_root
-from caserver.cli.flags import Command, CommandFailed, Kind, Parsed, UsageError
-from caserver.cli.output import complain, listed_faults, say
-from caserver.cli.spiffe_ids import with_names
-from caserver.cli.streams import OutputFailed, flush
-from caserver.cli.style import is_released, styled
-from caserver.cli.verbs import ROW_OF, VERBS, find, subcommands
+from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
+from caserver.cli.calls.api import CallFailed, described
+from caserver.cli.calls.spiffe_ids import with_names
+from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed, UsageError
+from caserver.cli.frame.style import is_released, styled
+from caserver.cli.frame.verbs import ROW_OF, VERBS, find, subcommands
+from caserver.cli.manual import overview
+from caserver.cli.printers.causes import for_people
+from caserver.cli.printers.output import complain, listed_faults, say
+from caserver.cli.printers.streams import OutputFailed, flush
 from caserver.client import ClientError
 from caserver.commands import System
 from caserver.common.systems import WrongSystem, require

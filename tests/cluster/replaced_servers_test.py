@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from caserver.cli import main
-from caserver.cli.help import SHIPPED
+from caserver.cli.manual.help import SHIPPED
 from caserver.client import Client, ClientSettings
 from caserver.client.join_file import read_join
 from tests.cluster.join_test import host

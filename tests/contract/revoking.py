@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
 from caserver.cli.ca.revoke import Run
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from caserver.common.environment import SystemEntropy
 from caserver.common.text.fields import Secret

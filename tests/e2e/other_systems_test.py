@@ -14,7 +14,7 @@ from uuid import uuid4
 
 import pytest
 
-from caserver.cli.verbs import ROW_OF, find
+from caserver.cli.frame.verbs import ROW_OF, find
 from caserver.commands import ROWS, System
 from tests.testkit.builders import jwts
 from tests.testkit.processes import other_system

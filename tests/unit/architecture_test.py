@@ -108,8 +108,8 @@ OWNERS = {
 }
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}
 AMBIENT_OWNERS = {
-    "caserver.cli.colour",  # its random word never appears in the output
-    "caserver.cli.waiting",  # commands take its function as an argument, so tests pass their own
+    "caserver.cli.printers.colour",  # its random word never appears in the output
+    "caserver.cli.frame.waiting",  # commands take its function as an argument, so tests pass their own
     "caserver.client.client",  # small commands must not load the environment
     "caserver.client.condition",
     "caserver.client.connect_errors",  # shows the day of the clock that OpenSSL reads
@@ -350,8 +350,8 @@ def test_former_formats_have_few_entry_points() -> None:
     }
 
     assert {name for name in users if "first_release" not in name} == {
-        "caserver.cli.migrate",
-        "caserver.cli.recover",
+        "caserver.cli.storage.migrate",
+        "caserver.cli.storage.recover",
         "caserver.server.node.snapshot_state",
     }
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 from typing import NamedTuple
 
-from caserver.cli.api import API_FLAGS
 from caserver.cli.ca.holders import Report, listed, named
-from caserver.cli.flags import DRY_RUN, Parsed
-from caserver.cli.output import counted
+from caserver.cli.calls.api import API_FLAGS
+from caserver.cli.frame.flags import DRY_RUN, Parsed
+from caserver.cli.printers.output import counted
 from caserver.common.text.quoting import printable, without_password
 from caserver.health.holders import unserved
 

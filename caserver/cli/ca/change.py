@@ -10,17 +10,17 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from caserver.cli.api import API, api_flags, described
 from caserver.cli.ca.blockers import Retry, rotation_blockers, same_line
 from caserver.cli.ca.connect_ca import CONFIGURATION, FORCE, TOP_LEVEL, text_of
 from caserver.cli.ca.consent import CONSENT, Waiting, consent_query
 from caserver.cli.ca.follow import SKIP_AWAY, holders_of, is_done, require_presence, require_wait, wait_for_holders
 from caserver.cli.ca.holders import with_short_ids
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.output import as_json, complain, emit, escaped, format_flag, say, say_now, table, warning
-from caserver.cli.results import narrate
-from caserver.cli.style import is_released
-from caserver.cli.waiting import pause
+from caserver.cli.calls.api import API, api_flags, described
+from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.frame.style import is_released
+from caserver.cli.frame.waiting import pause
+from caserver.cli.printers.output import as_json, complain, emit, escaped, format_flag, say, say_now, table, warning
+from caserver.cli.printers.results import narrate
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.common.text import forms, untrusted_json
 from caserver.common.text.fields import fold, nearest, with_go_durations

@@ -7,16 +7,16 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
-from caserver.cli.api import API
 from caserver.cli.ca import older_facts
+from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.ca.holders import status_of
 from caserver.cli.ca.notices import health_document
-from caserver.cli.colour import Colour, paint
-from caserver.cli.first_root import NO_TOKENS, may_lack_root, why_no_root
-from caserver.cli.flags import CommandFailed
-from caserver.cli.output import server_now
-from caserver.cli.style import is_released
-from caserver.cli.waiting import local_time
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.style import is_released
+from caserver.cli.frame.waiting import local_time
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.output import server_now
 from caserver.client.refusals import is_unknown_token
 from caserver.health.algorithms import has_mldsa_root
 from caserver.health.chains import check_chains, in_released_words

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, Kind, Parsed, UsageError
-from caserver.cli.lists import DETAILED, Listing, by_name, show_list
-from caserver.cli.output import format_flag, show
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import Command, Kind, Parsed, UsageError
+from caserver.cli.printers.lists import DETAILED, Listing, by_name, show_list
+from caserver.cli.printers.output import format_flag, show
 
 _PATH = "/v1/connect/ca/cleanup"
 _NONE = "No cleanup is pending."

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.leaf_output import write_leaf
-from caserver.cli.colour import Colour, paint
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.lists import DETAILED, Listing, show_list
-from caserver.cli.output import as_json, emit, escaped, format_flag, left, say, server_now, table
-from caserver.cli.results import show_data
-from caserver.cli.style import is_released
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.lists import DETAILED, Listing, show_list
+from caserver.cli.printers.output import as_json, emit, escaped, format_flag, left, say, server_now, table
+from caserver.cli.printers.results import show_data
 from caserver.client import Answer
 from caserver.common.text import pem
 from caserver.common.text.fields import ROOT_ID_SHOWN

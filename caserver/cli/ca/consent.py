@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from caserver.cli import progress
-from caserver.cli.flags import Flag, Kind, Parsed, Takes
+from caserver.cli.frame.flags import Flag, Kind, Parsed, Takes
+from caserver.cli.printers import progress
 from caserver.pki.post_quantum.parameters import MLDSA
 
 _NAMES_MLDSA = re.compile(rf'["=]{MLDSA}\b')

@@ -8,18 +8,18 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.checkup import Checkup, label
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.ca.notices import health_document
 from caserver.cli.ca.older_facts import ALGORITHMS
 from caserver.cli.ca.outcome import WAIT_FLAG, await_outcome, longest_wait
-from caserver.cli.colour import Colour, padded, paint
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
-from caserver.cli.folder_check import FOLDER, check_folder
-from caserver.cli.output import counted, format_flag, left, show, with_short_remedies
-from caserver.cli.style import is_released
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.files.folder_check import FOLDER, check_folder
+from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.colour import Colour, padded, paint
+from caserver.cli.printers.output import counted, format_flag, left, show, with_short_remedies
 from caserver.common.net.host_port import PORT_MAX
 from caserver.common.text.fields import Secret
 from caserver.health.algorithms import KEY_EXCHANGE

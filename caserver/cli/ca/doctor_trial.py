@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.json import decode
 
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.client.post_quantum.programs import Shake, verdict_of_program
 from caserver.pki.checks import Check
 from caserver.pki.post_quantum.library import own_library
@@ -15,7 +15,7 @@ from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, NEWER_LIBRARY
 from caserver.pki.post_quantum.trial import DOUBTS, PATH, REFUSALS, UNTRIED, Trial, TrialAnswer, Verdict
 
 if TYPE_CHECKING:
-    from caserver.cli.api import API
+    from caserver.cli.calls.api import API
     from caserver.client.probe import Handshake
     from caserver.common.text.fields import Secret
 

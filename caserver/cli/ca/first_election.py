@@ -9,12 +9,12 @@ from contextlib import redirect_stderr
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from caserver.cli import progress
-from caserver.cli.api import API
 from caserver.cli.ca.notices import health_document
-from caserver.cli.flags import CommandFailed
-from caserver.cli.output import server_now
-from caserver.cli.waiting import STARTING, monotonic, pause
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.waiting import STARTING, monotonic, pause
+from caserver.cli.printers import progress
+from caserver.cli.printers.output import server_now
 from caserver.client.refusals import is_unknown_token
 
 _POLL = 0.25  # seconds

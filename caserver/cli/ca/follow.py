@@ -7,8 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
 
-from caserver.cli import progress
-from caserver.cli.api import API
 from caserver.cli.ca.blockers import Retry, next_line, rotation_blockers, skip_advice
 from caserver.cli.ca.holders import (
     BEHIND,
@@ -24,11 +22,13 @@ from caserver.cli.ca.holders import (
     status_of,
     without_repeats,
 )
-from caserver.cli.colour import Colour, paint
-from caserver.cli.flags import CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.output import complain, escaped, say_now, warning
-from caserver.cli.style import is_released
-from caserver.cli.waiting import pause
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.frame.style import is_released
+from caserver.cli.frame.waiting import pause
+from caserver.cli.printers import progress
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.output import complain, escaped, say_now, warning
 from caserver.health.holders import check_unattended, unserved
 
 SKIP_AWAY = Flag(

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, Parsed
-from caserver.cli.output import format_flag, left, server_now, show, table, with_short_remedies
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import Command, Parsed
+from caserver.cli.printers.output import format_flag, left, server_now, show, table, with_short_remedies
 
 
 def _forecast(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.consent import CONSENT, Waiting, consent_query
-from caserver.cli.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
-from caserver.cli.lists import Listing, by_name, show_list
-from caserver.cli.names import given_names, name_flags
-from caserver.cli.output import complain, escaped, format_flag, show, table, warn
-from caserver.cli.style import is_released
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
+from caserver.cli.frame.names import given_names, name_flags
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.lists import Listing, by_name, show_list
+from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn
 
 _FAILURE = "Error changing the service"
 _HEADINGS = ("Service", "Lifetime", "Granted Names")

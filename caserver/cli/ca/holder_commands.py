@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.blockers import unsure
 from caserver.cli.ca.follow import SKIP_AWAY, holders_of, is_done, require_presence, require_wait, wait_for_holders
 from caserver.cli.ca.holders import Report, cluster_level, counts, listed, named, require_level
-from caserver.cli.flags import DRY_RUN, Command, Flag, Parsed, Subject, Takes, UsageError
-from caserver.cli.output import counted, format_flag, show, with_short_remedies
-from caserver.cli.results import conclude, show_data
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Parsed, Subject, Takes, UsageError
+from caserver.cli.printers.output import counted, format_flag, show, with_short_remedies
+from caserver.cli.printers.results import conclude, show_data
 from caserver.common.text.values import Kind
 from caserver.health.holders import vanished_text
 

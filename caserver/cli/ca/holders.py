@@ -10,11 +10,11 @@ from itertools import count
 from math import ceil
 from typing import Any, TypeVar
 
-from caserver.cli import progress
-from caserver.cli.api import API
-from caserver.cli.flags import CommandFailed
-from caserver.cli.output import complain, counted, escaped, table
-from caserver.cli.style import is_released
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers import progress
+from caserver.cli.printers.output import complain, counted, escaped, table
 from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from caserver.cli.api import API
 from caserver.cli.ca.older_facts import issuer_warnings
+from caserver.cli.calls.api import API
 from caserver.health import cluster
 from caserver.pki.checks import Check
 

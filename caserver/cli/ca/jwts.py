@@ -8,10 +8,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from caserver.cli.api import API, api_flags
-from caserver.cli.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
-from caserver.cli.output import format_flag, table, warn
-from caserver.cli.results import show_data
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
+from caserver.cli.printers.output import format_flag, table, warn
+from caserver.cli.printers.results import show_data
 from caserver.pki import cloud_limits
 
 _ISSUER = "/v1/connect/ca/jwt-issuer"

@@ -8,8 +8,8 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from caserver.cli.flags import CommandFailed
-from caserver.cli.out_files import output_file
+from caserver.cli.files.out_files import output_file
+from caserver.cli.frame.flags import CommandFailed
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
 from caserver.common.files import DRAFT, KEPT, IsOwn, read_regular
 from caserver.common.text import pem

@@ -6,11 +6,11 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 
 if TYPE_CHECKING:
-    from caserver.cli.api import API
+    from caserver.cli.calls.api import API
 
 
 def unreachable_partners(api: API, warnings: list[str]) -> list[str]:

@@ -8,11 +8,11 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 
-from caserver.cli.api import API
 from caserver.cli.ca.holders import status_of
 from caserver.cli.ca.notices import health_document
-from caserver.cli.flags import CommandFailed
-from caserver.cli.upgrade import NoLevels, read_upgrade
+from caserver.cli.calls.api import API
+from caserver.cli.cluster.upgrade import NoLevels, read_upgrade
+from caserver.cli.frame.flags import CommandFailed
 from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, TOO_OLD, Facts, ManagementToken
 from caserver.pki.checks import Check

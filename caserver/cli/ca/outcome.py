@@ -8,13 +8,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-from caserver.cli import progress
-from caserver.cli.api import API
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.durations import seconds_of
-from caserver.cli.flags import Flag, Kind, Parsed
-from caserver.cli.style import is_released
-from caserver.cli.waiting import monotonic, pause
+from caserver.cli.calls.api import API
+from caserver.cli.frame.durations import seconds_of
+from caserver.cli.frame.flags import Flag, Kind, Parsed
+from caserver.cli.frame.style import is_released
+from caserver.cli.frame.waiting import monotonic, pause
+from caserver.cli.printers import progress
 from caserver.common.text.quoting import printable
 from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement

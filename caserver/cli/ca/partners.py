@@ -8,14 +8,14 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.partner_sources import source_lines
-from caserver.cli.colour import Colour, paint
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.lists import DETAILED, Listing, by_name, relative, show_list
-from caserver.cli.output import as_json, emit, format_flag, server_now, table, warn
-from caserver.cli.results import show_data
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
+from caserver.cli.printers.output import as_json, emit, format_flag, server_now, table, warn
+from caserver.cli.printers.results import show_data
 from caserver.pki import omitted_roots
 
 _PARTNERS = "/v1/connect/ca/partners"

@@ -9,8 +9,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from caserver.cli import progress
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.blockers import Retry, next_line, same_line
 from caserver.cli.ca.holders import Report, cluster_level, persistently, require_level
 from caserver.cli.ca.notices import unreachable_partners
@@ -18,12 +16,14 @@ from caserver.cli.ca.revoke_narrator import UNFINISHED
 from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_texts import hold_text, plan_text, result_text
 from caserver.cli.ca.revoke_watch import Watch, finishing
-from caserver.cli.durations import seconds_of
-from caserver.cli.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
-from caserver.cli.lists import SHORT_ID
-from caserver.cli.output import complain, escaped, format_flag, say_now, show, warn, with_short_remedies
-from caserver.cli.style import is_released
-from caserver.cli.waiting import pause
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.durations import seconds_of
+from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.frame.style import is_released
+from caserver.cli.frame.waiting import pause
+from caserver.cli.printers import progress
+from caserver.cli.printers.lists import SHORT_ID
+from caserver.cli.printers.output import complain, escaped, format_flag, say_now, show, warn, with_short_remedies
 from caserver.client.client import new_idempotency_key
 from caserver.former import keep_names
 from caserver.health.holders import FINISHING_LEVEL, SETTLE

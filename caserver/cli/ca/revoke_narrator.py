@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 
 from caserver.cli.ca.blockers import Retry, revocation_blockers
 from caserver.cli.ca.holders import NEW_LEAVES, Report, Told, with_short_ids
-from caserver.cli.output import counted, escaped, warning
-from caserver.cli.style import is_released
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.output import counted, escaped, warning
 
 GOALS = {"rotate": NEW_LEAVES, "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
 UNFINISHED = "The revocation may be unfinished; repeat the command"

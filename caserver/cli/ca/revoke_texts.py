@@ -10,9 +10,9 @@ import re
 from caserver.cli.ca.blockers import Retry, revocation_blockers, ways_past
 from caserver.cli.ca.holders import BEHIND, Report, awaited_count, counts, left_out, listed, named, without_repeats
 from caserver.cli.ca.revoke_narrator import AT_START, is_withdrawn, with_sessions
-from caserver.cli.colour import Colour, paint
-from caserver.cli.output import counted, warning
-from caserver.cli.style import is_released
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.output import counted, warning
 
 _UNCONFIRMED = ("Unchecked", "Written", "Unable", "HoldersBehind", "Unknown")
 _RESERVATIONS = ("Behind", "Unknown", "ValidUntil", "IsRepetition")

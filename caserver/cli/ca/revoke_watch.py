@@ -11,8 +11,8 @@ from math import ceil
 from caserver.cli.ca.blockers import Retry
 from caserver.cli.ca.holders import Report, Send, Wait, awaited_count, persistently, status_of
 from caserver.cli.ca.revoke_narrator import GOALS, UNFINISHED, Narrator, is_withdrawn
-from caserver.cli.flags import CommandFailed
-from caserver.cli.output import escaped, warning
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.printers.output import escaped, warning
 
 _FORCED = {"force": "true", "step": "withdraw"}  # the leader takes whichever step force allows now
 _GOES_ON = "The next leader continues the revocation; to watch it, run: caserver connect ca revoke -continue"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from caserver.cli.api import API, api_flags
-from caserver.cli.flags import DRY_RUN, Command, Kind, Parsed, UsageError
-from caserver.cli.output import format_flag
-from caserver.cli.results import show_data
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import DRY_RUN, Command, Kind, Parsed, UsageError
+from caserver.cli.printers.output import format_flag
+from caserver.cli.printers.results import show_data
 
 
 def _deny(parsed: Parsed, environ: Mapping[str, str]) -> None:

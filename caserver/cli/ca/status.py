@@ -9,14 +9,16 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 
-from caserver.cli import progress
-from caserver.cli.api import API, api_flags
 from caserver.cli.ca.holders import listed
 from caserver.cli.ca.notices import problems_of_leader, unfinished_revocation
-from caserver.cli.colour import Colour, paint
-from caserver.cli.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
-from caserver.cli.garbage import collect_as_usual
-from caserver.cli.output import (
+from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
+from caserver.cli.frame.garbage import collect_as_usual
+from caserver.cli.frame.style import is_released
+from caserver.cli.frame.waiting import pause
+from caserver.cli.printers import progress
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.output import (
     as_json,
     complain,
     emit,
@@ -30,9 +32,7 @@ from caserver.cli.output import (
     warn,
     with_short_remedies,
 )
-from caserver.cli.streams import flush, write
-from caserver.cli.style import is_released
-from caserver.cli.waiting import pause
+from caserver.cli.printers.streams import flush, write
 from caserver.client import Answer, UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.times import format_time

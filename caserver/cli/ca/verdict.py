@@ -12,15 +12,15 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any
 
-from caserver.cli.api import API
 from caserver.cli.ca.checkup import Checkup, label
 from caserver.cli.ca.holders import awaited, status_of
-from caserver.cli.colour import Colour, padded, paint
-from caserver.cli.flags import CommandFailed
-from caserver.cli.lists import relative
-from caserver.cli.output import counted, left, with_short_remedies
-from caserver.cli.progress import size_of
-from caserver.cli.style import respelled
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.style import respelled
+from caserver.cli.printers.colour import Colour, padded, paint
+from caserver.cli.printers.lists import relative
+from caserver.cli.printers.output import counted, left, with_short_remedies
+from caserver.cli.printers.progress import size_of
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
 from caserver.health.facts import HOSTS, NO_ACL_READ, TOO_OLD

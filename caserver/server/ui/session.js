@@ -1,4 +1,4 @@
-// The session with `caserver ui`, if that command serves the page. cli/ui_gateway.py has the reasons for each rule.
+// The session with `caserver ui`, if that command serves the page. cli/page/ui_gateway.py has the reasons for each rule.
 
 import { IS_LOCAL } from './program.js';
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import VERBS, main
-from caserver.cli.completion import candidates
+from caserver.cli.manual.completion import candidates
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 import caserver.cli
-from caserver.cli import main, progress
-from caserver.cli.streams import OutputFailed
+from caserver.cli import main
+from caserver.cli.printers import progress
+from caserver.cli.printers.streams import OutputFailed
 from tests.testkit.doubles.scripted import scripted_server
 
 ID, SECRET = "3b303f1c-0000-4000-8000-000000000001", "5ec4e700-0000-4000-8000-000000000002"

@@ -10,8 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from caserver.cli import main
-from caserver.cli.failover import OneServer
-from caserver.cli.waiting import pause
+from caserver.cli.calls.failover import OneServer
+from caserver.cli.frame.waiting import pause
 from caserver.client import ClientSettings
 from caserver.client.connection import Kept
 from tests.contract.acl_world import MASTER, guarded, made_token

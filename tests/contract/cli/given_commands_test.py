@@ -7,8 +7,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.cli import main
-from caserver.cli.flags import Kind
-from caserver.cli.verbs import VERBS
+from caserver.cli.frame.flags import Kind
+from caserver.cli.frame.verbs import VERBS
 from caserver.common.command_output import NoOutput, run
 from caserver.common.environment import SystemClock
 from caserver.common.join_string import MachineString

@@ -15,8 +15,8 @@ import pytest
 
 import caserver.server
 from caserver.cli import main
-from caserver.cli.flags import CommandFailed
-from caserver.cli.install_wait import _reasons, wait_for_cluster
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.setup.install_wait import _reasons, wait_for_cluster
 from caserver.client import ClientSettings
 from caserver.common.environment import SystemEntropy
 from caserver.common.settings.document import read
@@ -126,7 +126,7 @@ def test_erase_knows_every_file_that_a_server_declares(server):
 
     server.uninstall(erase=True)
 
-    assert left(server) == set(), "add the name to _NAMES in cli/uninstall.py"
+    assert left(server) == set(), "add the name to _NAMES in cli/setup/uninstall.py"
 
 
 @pytest.mark.slow

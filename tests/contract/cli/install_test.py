@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.cli import VERBS, main
-from caserver.cli.flags import CommandFailed, Parsed, UsageError
-from caserver.cli.install import install_server, install_workload
-from caserver.cli.machine import PROGRAM, Machine
-from caserver.cli.uninstall import uninstall
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.setup.install import install_server, install_workload
+from caserver.cli.setup.machine import PROGRAM, Machine
+from caserver.cli.setup.uninstall import uninstall
 from caserver.client import ClientError
 from caserver.client.join_file import read_join
 from caserver.common.settings.document import read

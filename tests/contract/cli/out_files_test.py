@@ -8,7 +8,7 @@ from ssl import PEM_cert_to_DER_cert
 
 import pytest
 
-from caserver.cli.out_files import is_stream
+from caserver.cli.files.out_files import is_stream
 from caserver.client.leaf import TrustBundle
 from caserver.common.text.fields import Secret
 from caserver.host.workload.ownership import issued_files

@@ -18,8 +18,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.cli import main
-from caserver.cli.causes import for_people
-from caserver.cli.style import respelled, styled
+from caserver.cli.frame.style import respelled, styled
+from caserver.cli.printers.causes import for_people
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.commands import with_short_names
 from caserver.server.keys.https_ca import HttpsCA

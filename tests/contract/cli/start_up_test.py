@@ -43,7 +43,7 @@ def test_a_daily_command_over_https_loads_no_slow_library_and_no_other_command(n
     )
 
     assert "caserver.pki.tls" in loaded
-    assert not loaded & {*HEAVY, "asyncio", "msgspec", "caserver.cli.init", "caserver.cli.agent"}
+    assert not loaded & {*HEAVY, "asyncio", "msgspec", "caserver.cli.setup.init", "caserver.cli.programs.agent"}
 
 
 def collecting(words: str, before: str = "", run: str = "main()") -> list[str]:
@@ -59,7 +59,7 @@ def collecting(words: str, before: str = "", run: str = "main()") -> list[str]:
         (collecting("workload"), True),
         (collecting("signer -config-file=missing.hcl"), True),
         (collecting("status -watch -ca-file=missing.pem -http-addr=https://127.0.0.1:1"), True),
-        (collecting("version", run="main(); from caserver.cli.waiting import pause; pause(0)"), True),
+        (collecting("version", run="main(); from caserver.cli.frame.waiting import pause; pause(0)"), True),
         (collecting("", before="gc.set_threshold(99)", run="main(['workload'], {})"), True),
     ],
     ids=["short", "workload", "signer", "watch", "waiting", "inside another program"],

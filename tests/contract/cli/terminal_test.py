@@ -5,10 +5,10 @@ from contextlib import redirect_stderr, redirect_stdout, suppress
 
 import pytest
 
-from caserver.cli import progress
-from caserver.cli.colour import Colour, paint
-from caserver.cli.output import complain, say, table
-from caserver.cli.style import styled
+from caserver.cli.frame.style import styled
+from caserver.cli.printers import progress
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.output import complain, say, table
 from tests.testkit.doubles.screen import screen
 
 

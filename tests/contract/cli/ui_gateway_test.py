@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from caserver.cli.ui_gateway import BODY_MAX, FORWARDED_MAX, LINK_LIFETIME, ROUTES, SECRET_HEADER, Gateway
+from caserver.cli.page.ui_gateway import BODY_MAX, FORWARDED_MAX, LINK_LIFETIME, ROUTES, SECRET_HEADER, Gateway
 from caserver.client import Answer, ConnectionFailed, UnexpectedResponse
 from caserver.common.environment import SystemEntropy
 from tests.testkit.doubles.fakes import ManualClock

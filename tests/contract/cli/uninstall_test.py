@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from caserver.cli import main
-from caserver.cli.flags import CommandFailed, UsageError
+from caserver.cli.frame.flags import CommandFailed, UsageError
 from tests.contract.cli import install_test
 from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit, marker, reported
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caserver.cli import main
-from caserver.cli.output import as_json, table
+from caserver.cli.printers.output import as_json, table
 from tests.contract.acl_world import MASTER, get, guarded, put
 from tests.contract.world import World
 from tests.testkit.doubles.scripted import scripted_server

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from caserver.cli.help import FORMER
+from caserver.cli.manual.help import FORMER
 from caserver.client import ClientSettings
 from caserver.commands import with_short_names
 from caserver.health.codes import CODES, READY_CODES

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from caserver.cli.management import BUILTIN_POLICY
+from caserver.cli.access.management import BUILTIN_POLICY
 from tests.testkit.doubles.scripted import scripted_server
 
 OLD, NEW = (json.dumps({"AccessorID": name, "SecretID": f"{name}-secret"}) for name in ("old", "new"))

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.cli import main
-from caserver.cli.management import ANONYMOUS
+from caserver.cli.access.management import ANONYMOUS
 from tests.contract.acl_world import MASTER, get, made_token, put
 from tests.contract.revoking import read
 from tests.features.federation import commands_test as federation_test

@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from caserver.cli import progress
 from caserver.cli.ca.follow import follow
-from caserver.cli.style import styled
+from caserver.cli.frame.style import styled
+from caserver.cli.printers import progress
 from tests.contract.partners import ROUND_TRIP
 from tests.contract.revoking import read
 from tests.features.federation import commands_test

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from caserver.cli.api import API
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.flags import Parsed
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import Parsed
 from caserver.health.codes import GRACE
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.node.survey import REFRESH, Surveyor

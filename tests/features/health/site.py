@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, nullcontext, redirect_stdout
 from datetime import timedelta
 
 from caserver.cli import main
-from caserver.cli.waiting import local_time
+from caserver.cli.frame.waiting import local_time
 from caserver.common.environment import InlineWorkers, release
 from caserver.errors import ProviderRefused
 from caserver.server.daemon.supervision import Supervisor

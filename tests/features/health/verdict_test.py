@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.cli import main
-from caserver.cli.api import API
 from caserver.cli.ca.checkup import Checkup
 from caserver.cli.ca.outcome import await_outcome
-from caserver.cli.flags import Parsed
-from caserver.cli.waiting import local_time
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.waiting import local_time
 from caserver.errors import ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
 from caserver.server.api.checks.gathering import follows_same_leader

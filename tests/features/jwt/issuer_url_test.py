@@ -6,9 +6,9 @@ import jwt
 import pytest
 
 from caserver.cli import main
-from caserver.cli.api import API
 from caserver.cli.ca.issuer_check import check_issuer
-from caserver.cli.flags import Parsed
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import Parsed
 from caserver.server.authority.jwts.issuer_url import lost_server, wrong_port
 from tests.contract.acl_world import get, guarded, put
 from tests.contract.partners import Side, internet

@@ -2,7 +2,7 @@
 
 import pytest
 
-from caserver.cli.flags import CommandFailed, UsageError
+from caserver.cli.frame.flags import CommandFailed, UsageError
 from caserver.common.join_string import JoinString, MachineString
 from caserver.common.settings.document import read
 from caserver.common.text.fields import Secret

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import pytest_asyncio
 
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.server.internode.releases import Release
 from caserver.server.state.machine.removals import barred_roots
 from caserver.server.state.stored.commands import ActivateRoot, BeginRevocation, IssueLeaves

@@ -9,7 +9,7 @@ import pytest
 from caserver.cli import main
 from caserver.cli.ca.holders import OUTAGE_MAX
 from caserver.cli.ca.revoke import Run
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from tests.testkit.doubles.scripted import scripted_server
 

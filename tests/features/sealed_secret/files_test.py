@@ -12,8 +12,8 @@ import subprocess
 import pytest
 
 from caserver.cli import main
-from caserver.cli.flags import CommandFailed
-from caserver.cli.secret_files import Folder, SecretFile
+from caserver.cli.files.secret_files import Folder, SecretFile
+from caserver.cli.frame.flags import CommandFailed
 from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import known_keyring

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from caserver.cli.api import API
-from caserver.cli.flags import Parsed
-from caserver.cli.folder_check import check_folder
-from caserver.cli.secret_files import SecretFile, key_ids, to_plain, with_former
+from caserver.cli.calls.api import API
+from caserver.cli.files.folder_check import check_folder
+from caserver.cli.files.secret_files import SecretFile, key_ids, to_plain, with_former
+from caserver.cli.frame.flags import Parsed
 from caserver.common.text.fields import Secret
 from caserver.server.keys.keyring import Keyring, decode_secret
 from caserver.server.keys.sealed_values import SnapshotKeys
@@ -76,7 +76,7 @@ def shell(tmp_path, service):
 
 def test_outside_an_admin_shell_nothing_is_loaded_or_asked(tmp_path):
     code = (
-        "import sys; from caserver.cli.folder_check import check_folder\n"
+        "import sys; from caserver.cli.files.folder_check import check_folder\n"
         f"assert check_folder(None, {{'CONSUL_CACERT': '{tmp_path}/https-ca.pem'}}) == []\n"
         "assert not {'cryptography', 'msgspec'} & set(sys.modules)"
     )

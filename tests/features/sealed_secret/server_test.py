@@ -10,8 +10,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.cli import main
-from caserver.cli.seal_unit import opening_fault
-from caserver.cli.secret_files import SecretFile
+from caserver.cli.files.secret_files import SecretFile
+from caserver.cli.setup.seal_unit import opening_fault
 from caserver.common.environment import InlineWorkers, SystemClock
 from caserver.common.net.service_manager import notify
 from caserver.common.text.fields import Secret

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text.fields import Secret
 from caserver.health.codes import has_grace

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_watch import Watch
-from caserver.cli.flags import CommandFailed
+from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import ClientError, new_idempotency_key
 from caserver.health.holders import FINISHING_LEVEL, SETTLE
 from caserver.server.state.machine.expiry import unexpired

@@ -155,7 +155,7 @@ def _preload() -> None:
 
 
 def _main() -> None:
-    from caserver.cli.agent import loading  # here, so that only a template loads the commands
+    from caserver.cli.programs.agent import loading  # here, so that only a template loads the commands
 
     with loading():  # a collection in a fork would copy all memory
         _preload()

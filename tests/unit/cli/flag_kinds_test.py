@@ -5,7 +5,7 @@ import re
 import pytest
 
 from caserver.cli import VERBS
-from caserver.cli.flags import Kind, Takes, UsageError, parse
+from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
 
 FLAGS = [(words, flag) for words, command in VERBS.items() for _, group in command.flags for flag in group]
 

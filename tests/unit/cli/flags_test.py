@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.cli.api import API
-from caserver.cli.flags import CommandFailed, Flag, Takes, UsageError, parse
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed, Flag, Takes, UsageError, parse
 from caserver.client import ClientError
 from tests.testkit.doubles.scripted import scripted_server
 

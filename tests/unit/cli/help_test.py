@@ -5,7 +5,7 @@ import pydoc
 import pytest
 
 from caserver.cli import main
-from caserver.cli.help import FORMER, pages, render
+from caserver.cli.manual.help import FORMER, pages, render
 
 PAGE = """\
 # Title of a page

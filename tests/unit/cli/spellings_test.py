@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from caserver.cli import VERBS, workload
-from caserver.cli.agent import load
-from caserver.cli.flags import Kind, Takes, UsageError, parse
+from caserver.cli import VERBS
+from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
+from caserver.cli.programs import workload
+from caserver.cli.programs.agent import load
 from caserver.errors import InvalidConfig
 from caserver.host.signer.settings import read_settings as read_signer
 

@@ -11,8 +11,8 @@ import pytest
 
 import caserver.cli
 from caserver.cli import VERBS, main
-from caserver.cli.flags import UsageError
-from caserver.cli.verbs import find
+from caserver.cli.frame.flags import UsageError
+from caserver.cli.frame.verbs import find
 from caserver.commands import RENAMED, ROWS, with_short_names
 
 NAMES = [row.name for row in ROWS]

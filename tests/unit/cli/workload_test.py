@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.cli import workload
-from caserver.cli.flags import UsageError
+from caserver.cli.frame.flags import UsageError
+from caserver.cli.programs import workload
 from caserver.common.text.fields import Secret
 from caserver.host.workload.settings import Settings, Workload
 

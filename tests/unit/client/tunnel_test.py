@@ -10,8 +10,8 @@ from dataclasses import replace
 import pytest
 
 from caserver.cli import main
-from caserver.cli.install_proxy import plan_proxy
-from caserver.cli.machine import Machine
+from caserver.cli.setup.install_proxy import plan_proxy
+from caserver.cli.setup.machine import Machine
 from caserver.client import Client, ClientSettings, Secret
 from caserver.client.authorities import PATH, Authorities
 from caserver.client.client import NotConnected

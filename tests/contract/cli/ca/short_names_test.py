@@ -13,10 +13,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from caserver.cli import main
-from caserver.cli.api import API
 from caserver.cli.ca.first_election import wait_for_first_election
-from caserver.cli.flags import CommandFailed, Parsed
-from caserver.cli.style import styled
+from caserver.cli.calls.api import API
+from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.frame.style import styled
 from caserver.health.holders import AGENT_PAUSE
 from caserver.host.workload.commands import PAUSE
 from caserver.pki.certificates import key_id, load_certificate

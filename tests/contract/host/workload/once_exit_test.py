@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from caserver.cli import VERBS, main
-from caserver.cli.workload import _read
+from caserver.cli.programs.workload import _read
 from caserver.client.runtime import Runtime
 from caserver.host.workload.process import Agent, Machine
 from tests.features.holders import agent_test

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from caserver.cli import main
-from caserver.cli.output import left
+from caserver.cli.printers.output import left
 from caserver.common.text.fields import go_duration, go_spelling
 from caserver.errors import InvalidRequest
 from caserver.server.api.documents.acl import decode_token

@@ -20,14 +20,14 @@ KEYS = "server.keys"
 
 # Modules outside keys/ that import the module ``keyring``, or a function that returns a ``Keyring``.
 KEYRING_USERS = {
-    "cli.agent": "`keygen` prints a new secret",
-    "cli.audit": "verifies trails without a server",
-    "cli.init": "generates the secret of a new cluster, and derives its CA of HTTPS",
-    "cli.init_restore": "verifies a backup, and moves it from a former secret to the present one",
-    "cli.install": "checks whose data directory is on the machine",
-    "cli.install_wait": "derives the CA of HTTPS, to ask the new servers whether they are ready",
-    "cli.recover": "reads and writes the files of a stopped server",
-    "cli.secret_change": "generates a secret, and writes it into the files of the servers",
+    "cli.programs.agent": "`keygen` prints a new secret",
+    "cli.storage.audit": "verifies trails without a server",
+    "cli.setup.init": "generates the secret of a new cluster, and derives its CA of HTTPS",
+    "cli.setup.init_restore": "verifies a backup, and moves it from a former secret to the present one",
+    "cli.setup.install": "checks whose data directory is on the machine",
+    "cli.setup.install_wait": "derives the CA of HTTPS, to ask the new servers whether they are ready",
+    "cli.storage.recover": "reads and writes the files of a stopped server",
+    "cli.secret.secret_change": "generates a secret, and writes it into the files of the servers",
     "server.daemon.assembly": "hands out the narrow objects of the CA",
     "server.daemon.daemon": "hands out the narrow objects of log, links and audit trail",
     "server.daemon.from_snapshot": "hands out the narrow objects of `-restore`, before the server runs",
@@ -37,15 +37,15 @@ KEYRING_USERS = {
 }
 # Modules that read the secret from the settings, or name a file that has it.
 SECRET_READERS = {
-    "cli.init": "writes it into the folder of each server",
-    "cli.init_restore": "takes it from the folder of a lost server",
-    "cli.install": "copies it into /etc/caserver",
-    "cli.install_wait": "builds the keyring for that CA",
-    "cli.secret_change": "edits the file",
-    "cli.secret_files": "names the file in a remedy",
-    "cli.secret_import": "names the file in its help",
-    "cli.secret_seal": "replaces the file by its sealed or plain form",
-    "cli.uninstall": "removes the file",
+    "cli.setup.init": "writes it into the folder of each server",
+    "cli.setup.init_restore": "takes it from the folder of a lost server",
+    "cli.setup.install": "copies it into /etc/caserver",
+    "cli.setup.install_wait": "builds the keyring for that CA",
+    "cli.secret.secret_change": "edits the file",
+    "cli.files.secret_files": "names the file in a remedy",
+    "cli.secret.secret_import": "names the file in its help",
+    "cli.secret.secret_seal": "replaces the file by its sealed or plain form",
+    "cli.setup.uninstall": "removes the file",
     "server.config.agent_config": "asks only whether it is set",
     "server.daemon.backup_guard": "asks only whether it is set",
     "server.daemon.from_snapshot": "names the file in an error",
@@ -224,7 +224,7 @@ def secret_readers(sources: Sources) -> set[str]:
     return {
         each.name
         for each in outside(sources)
-        if each.places_that_use(SECRET_NAMES) or "caserver.cli.places.SECRET" in each.imports
+        if each.places_that_use(SECRET_NAMES) or "caserver.cli.files.places.SECRET" in each.imports
     }
 
 

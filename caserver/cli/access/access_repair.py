@@ -1,0 +1,187 @@
+"""The commands for the time after a theft: replace the own token, and end other management tokens and those of logins."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from caserver.cli.access.acl import ACL
+from caserver.cli.access.management import (
+    ANONYMOUS,
+    HOST_METHOD,
+    is_management,
+    managing_policies,
+    read_access,
+    rights_of,
+)
+from caserver.cli.calls.api import api_flags, token_file
+from caserver.cli.files.out_files import warn_of_file
+from caserver.cli.frame.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.output import complain, format_flag
+from caserver.cli.printers.results import conclude, narrate
+from caserver.client.client import variable
+from caserver.client.refusals import is_unknown_token
+from caserver.common.files import replacing
+from caserver.common.text.quoting import first_few, printable
+from caserver.common.text.text_files import read_text
+
+_ROUNDS = 10
+
+
+def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """The new token has a file of its own until the old one is deleted, so an interruption loses neither."""
+    given = parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE")
+    if given and not (is_released() or token_file(parsed, environ)):  # the file has another token than the caller's
+        raise UsageError(
+            "this command replaces a token in a file, but you have set -token or CASERVER_HTTP_TOKEN; "
+            "save the token in a file, and give that file with -token-file"
+        )
+    if not given or not Path(given).is_file():
+        raise UsageError("give the regular file with the token in -token-file or CONSUL_HTTP_TOKEN_FILE")
+    path = Path(given).resolve()
+    pending = path.with_name(f"{path.name}.next")
+
+    def using(file: Path) -> ACL:
+        return ACL(replace(parsed, given={**parsed.given, "token-file": str(file), "stale": False}), environ)
+
+    try:
+        read_text(path)  # with an empty file, the cluster would seem to have lost the token
+        old, new = _accessor(using(path)), _accessor(using(pending)) if pending.exists() else ""
+        if not (old or new):
+            raise CommandFailed(f"The cluster does not know the token in {given}; see `caserver help lost-token`")
+        is_continued = new not in ("", old)
+        if not is_continued:
+            with replacing(pending, is_own=lambda data: data == path.read_bytes(), tell=warn_of_file) as file:
+                clone = using(path).call("Failed to create the new token", "PUT", "token", old, "clone", document={})
+                file.write(f"{clone['SecretID']}\n".encode())
+            new = clone["AccessorID"]
+        if old:
+            failure = (
+                f"The old token still works, and the new one is in {pending}. Correct this, and repeat the command"
+            )
+            using(pending).call(failure, "DELETE", "token", old)
+        pending.replace(path)
+    except OSError as exc:
+        raise CommandFailed(f"Cannot replace {given}: {exc}; correct that, and repeat the command") from exc
+    narrate(parsed, f"{given} has the new token {new}. The old one is deleted, so replace every copy of this file.")
+    if is_continued:
+        complain(
+            f"Warning: an earlier run made this token. If {pending} was stolen since then, run this command again."
+        )
+    deleted = [old] if old else []
+    if parsed.switch("delete-others"):
+        deleted += _delete_others(using(path), new)
+    else:
+        _name_others(using(path), new)
+    conclude(parsed, {"File": given, "AccessorID": new, "Deleted": deleted})
+
+
+def _accessor(acl: ACL) -> str:
+    """Return the accessor ID of the caller; empty if its token is unknown."""
+    try:
+        return str(acl.call("Error reading the token", "GET", "token", "self")["AccessorID"])
+    except CommandFailed as exc:
+        if is_unknown_token(exc.__cause__):
+            return ""
+        raise
+
+
+def _other_managers(acl: ACL, own: str) -> tuple[list[Any], set[str]]:
+    """Return the management tokens other than ``own``, and the IDs of the policies that make one."""
+    tokens, policies = read_access(acl)
+    managing = managing_policies(policies)
+    return [each for each in tokens if each["AccessorID"] != own and is_management(each, managing)], managing
+
+
+def _delete_others(acl: ACL, own: str) -> list[str]:
+    """Return the deleted IDs. Repeat until none is left: until its deletion, the token of a thief can make further ones."""
+    deleted: list[str] = []
+    for rounds in range(_ROUNDS):
+        others, managing = _other_managers(acl, own)
+        if not others:
+            narrate(acl.parsed, "No other management token exists.")
+            if rounds:
+                complain("Warning: each honest person or program that used one needs a new token: caserver help tokens")
+            return deleted
+        for each in others:
+            name = each["AccessorID"]
+            if name == ANONYMOUS:  # it cannot be deleted
+                kept = [policy for policy in each["Policies"] if policy["ID"] not in managing]
+                acl.call(
+                    "Error changing the anonymous token", "PUT", "token", name, document={**each, "Policies": kept}
+                )
+                narrate(
+                    acl.parsed, "Callers without a token had management permissions; these policies are detached now."
+                )
+            else:
+                acl.call(f"Error deleting the management token {name}", "DELETE", "token", name)
+                deleted.append(name)
+                narrate(
+                    acl.parsed,
+                    f"Deleted the management token {name} {json.dumps(each['Description'])}: {printable(rights_of(each))}",
+                )
+    raise CommandFailed("Somebody keeps creating management tokens; block that caller in your firewall, and try again")
+
+
+def _name_others(acl: ACL, own: str) -> None:
+    with suppress(CommandFailed):  # the token is replaced, so a failure must not look like that of the command
+        if others := [each["AccessorID"] for each in _other_managers(acl, own)[0]]:
+            complain(f"Warning: other management tokens stay valid: {first_few(others)}; -delete-others ends them")
+
+
+def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """A token keeps the services of its login, so it would outlive a binding rule or a key that a thief has added."""
+    acl = ACL(replace(parsed, given={**parsed.given, "stale": False}), environ)
+    own, deleted = _accessor(acl), Counter[str]()
+    logins = [each for each in acl.call("Failed to retrieve the token list", "GET", "tokens") if each.get("AuthMethod")]
+    for each in sorted(logins, key=lambda token: token["AuthMethod"] == HOST_METHOD):  # hosts may be thousands
+        if (name := each["AccessorID"]) != own:  # a token cannot delete itself
+            acl.call(
+                f"Tokens of logins are left, so repeat the command. Error deleting {name}", "DELETE", "token", name
+            )
+            deleted[each["AuthMethod"]] += 1
+    counts = (
+        f"{count} of hosts" if method == HOST_METHOD else f"{count} of the auth method {printable(method)}"
+        for method, count in deleted.items()
+    )
+    narrate(parsed, f"Deleted tokens of logins: {', '.join(counts) or 'none'}.")
+    if deleted.keys() - {HOST_METHOD}:
+        narrate(
+            parsed, "Workload agents and signers log in again by themselves. Users of `caserver login` must repeat it."
+        )
+    conclude(parsed, {"Deleted": dict(deleted)})
+
+
+COMMANDS = (
+    Command(
+        words="tokens delete-logins",
+        description="Delete the tokens of all logins, as after a theft. That includes the tokens of hosts. Such a token keeps its "
+        "services when you delete the binding rule, so correct rules and auth methods first. Workload agents and signers "
+        "log in again by themselves; users of `caserver login` must repeat it. It needs acl:write.",
+        example="caserver tokens delete-logins",
+        flags=api_flags(format_flag("text", "json")),
+        run=_delete_logins,
+    ),
+    Command(
+        words="tokens replace",
+        description="Replace the token in your token file, and delete the old token. The new token has the same "
+        "permissions. The command needs acl:write. After an interruption, run it again.",
+        example="caserver tokens replace -token-file=cluster/management.token",
+        flags=api_flags(
+            Flag(
+                "delete-others",
+                "Also delete every other token with acl:write or operator:write, as after a theft or a restore. "
+                "This includes those of your own people and programs; `caserver review` lists them.",
+                takes=Takes.NOTHING,
+            ),
+            format_flag("text", "json"),
+        ),
+        run=_replace,
+    ),
+)

@@ -1,0 +1,121 @@
+"""``caserver barred`` and ``caserver readmit``: machines and subjects whose JWTs are refused."""
+
+from __future__ import annotations
+
+from caserver.cli.access.acl import ACL, FORMAT, Document, acl_command, go_time
+from caserver.cli.access.login import labelled
+from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, UsageError
+from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
+from caserver.cli.printers.results import show_data
+
+
+def _bars(acl: ACL) -> list[Document]:
+    found: list[Document] = acl.call("Failed to retrieve the barred machines and subjects", "GET", "bars")
+    return found
+
+
+def _title(bar: Document) -> str:
+    return str(bar["Name"] or bar["Principal"]["Value"])
+
+
+def _details(bars: list[Document], _meta: bool) -> str:  # noqa: FBT001 - the signature that ``show`` expects
+    rows = ([("Name", each["Name"]), *each["Principal"].items(), ("Barred", go_time(each["BarTime"]))] for each in bars)
+    return "".join(f"{each['ID']}:\n{labelled(row, indent='   ')}" for each, row in zip(bars, rows, strict=True))
+
+
+def _list_bars(acl: ACL) -> None:
+    bars = _bars(acl)
+    ids = short_ids(each["ID"] for each in bars)
+
+    def listing(found: list[Document]) -> Listing:
+        rows = (
+            (_title(each), ids[each["ID"]], each["Principal"]["Issuer"], relative(each["BarTime"], acl.now))
+            for each in found
+        )
+        return Listing(
+            ("Machine or Subject", "ID", "Issuer", "Barred"), by_name(rows), "No machine or subject is barred."
+        )
+
+    acl.show_list([each for each in bars if "ReadmitTime" not in each], _details, listing)
+
+
+def _add_bar(acl: ACL) -> None:
+    method, value = acl.parsed.text("method"), acl.parsed.text("value")
+    if not (method and value):
+        raise UsageError("give -method and the value, as in: caserver barred add -method=google 4711")
+    acl.call("Failed to bar it", "PUT", "bar", document={"AuthMethod": method, "Value": value})
+    show_data(
+        acl.parsed,
+        {"AuthMethod": method, "Value": value, "Barred": True},
+        lambda found: (
+            f"Barred {found['Value']}. Its leaves stay valid; to end them, run: caserver revoke -service=NAME"
+        ),
+    )
+
+
+def _named(bars: list[Document], name: str) -> Document:
+    """Return the bar with this name, value or ID. A present bar comes before an ended one of the same name."""
+    found = [each for each in bars if name.lower() == each["Name"].lower() or name == each["Principal"]["Value"]]
+    found = found or [each for each in bars if len(name) >= SHORT_ID and each["ID"].startswith(name.lower())]
+    found = [each for each in found if "ReadmitTime" not in each] or found
+    if not found:
+        raise CommandFailed(f'No barred machine or subject has the name or ID "{name}"; `caserver barred` lists them')
+    if len(found) > 1:
+        raise CommandFailed(
+            f'Several bars have the name "{name}"; give one ID: {", ".join(each["ID"] for each in found)}'
+        )
+    return found[0]
+
+
+def _readmit(acl: ACL) -> None:
+    if not (name := acl.parsed.text("name")):
+        raise UsageError("give the name of the machine or subject, as `caserver barred` shows it")
+    bar = _named(_bars(acl), name)
+    acl.call(f'Error readmitting "{name}"', "DELETE", "bar", bar["ID"])
+    show_data(
+        acl.parsed,
+        {"ID": bar["ID"], "Name": _title(bar), "Readmitted": True},
+        lambda found: (
+            f"Readmitted {found['Name']}. New JWTs are accepted; those with an earlier time of issue stay refused."
+        ),
+    )
+
+
+COMMANDS = (
+    acl_command(
+        "barred",
+        "List the machines and subjects whose JWTs are refused. `revoke` and `hosts delete` bar the machine of a host that "
+        "has joined with a JWT, and `revoke -bar` bars the subject of a login.",
+        "barred",
+        _list_bars,
+        DETAILED,
+        FORMAT[0],
+    ),
+    acl_command(
+        "barred add",
+        "Bar a machine that is no host, or the subject of logins. This also deletes the tokens of its logins. Use it for a stolen "
+        "machine that has not joined yet, or whose host has ended. For a host, use `caserver revoke -host`.",
+        "barred add -method=aws arn:aws:ec2:eu-west-1:123456789012:instance/i-0a1b2c3d4e5f60718",
+        _add_bar,
+        Flag("method", "Auth method that accepts its JWTs.", placeholder="name", kind=Kind.WORD),
+        Flag("value", "Value that names it in its JWTs.", kind=Kind.TEXT),
+        FORMAT[0],
+        subject=Subject(
+            "VALUE",
+            "the whole value of the method's MachineClaim, or of the claim sub if the method has none",
+            ("value",),
+        ),
+    ),
+    acl_command(
+        "readmit",
+        "Let a barred machine or subject join and log in again. First make sure that the thief can get no new JWT. A "
+        "running workload agent joins again by itself.",
+        "readmit aws-i-0a1b2c3d4e5f60718",
+        _readmit,
+        Flag("name", "Name or ID of the machine or subject.", kind=Kind.WORD),
+        FORMAT[0],
+        subject=Subject(
+            "NAME", "the name or the ID of the machine or subject, as `caserver barred` shows them", ("name",)
+        ),
+    ),
+)

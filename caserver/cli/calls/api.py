@@ -1,0 +1,203 @@
+"""The HTTP API as commands use it: the flags for address, TLS and token, and calls that fail with Consul's texts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from caserver.cli.calls.failover import NO_LEADER, Failover, OneServer
+from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.causes import for_people
+from caserver.cli.printers.output import complain, warn
+from caserver.client import Answer, Client, ClientError, ClientSettings
+from caserver.client.client import DEFAULT_ADDRESS, variable
+from caserver.common.text.fields import Secret
+from caserver.common.text.text_files import Unreadable, checked_path, read_text
+
+API_FLAGS: tuple[Flag, ...] = (
+    Flag("ca-file", "File with the CA certificates to verify the server with. Also CASERVER_CACERT.", kind=Kind.READ),
+    Flag("ca-path", "Directory of such files. Also CASERVER_CAPATH.", kind=Kind.READ),
+    Flag("client-cert", "Client certificate, if the server requires one. Also CASERVER_CLIENT_CERT.", kind=Kind.READ),
+    Flag("client-key", "Private key of the client certificate. Also CASERVER_CLIENT_KEY.", kind=Kind.READ),
+    Flag("datacenter", "Datacenter to query. The default is that of the server.", kind=Kind.WORD),
+    Flag(
+        "http-addr",
+        f"Address of the server: host:port, a URL or unix:///path. The default is http://{DEFAULT_ADDRESS}. Also "
+        "CASERVER_HTTP_ADDR; with CASERVER_HTTP_SSL=true an address without a scheme means HTTPS. A URL may have the "
+        "path of a proxy; its user:password is in CASERVER_HTTP_AUTH. Without this flag, a command goes on at the other "
+        "servers in CASERVER_HTTP_SERVERS when one of them fails.",
+        placeholder="address",
+        kind=Kind.ADDRESS,
+    ),
+    Flag(
+        "stale",
+        "Let any server answer, not only the leader. Faster, but the answer may be out of date.",
+        takes=Takes.NOTHING,
+    ),
+    Flag(
+        "tls-server-name", "Name to verify in the server's certificate. Also CASERVER_TLS_SERVER_NAME.", kind=Kind.HOST
+    ),
+    Flag(
+        "token",
+        "ACL token. Prefer CASERVER_HTTP_TOKEN: other users can see flags in the process list.",
+        kind=Kind.SECRET,
+    ),
+    Flag("token-file", "File that contains the ACL token. Also CASERVER_HTTP_TOKEN_FILE.", kind=Kind.READ),
+)
+
+
+def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
+    """Return the flag groups of a command that calls the API: its own ``flags``, then ``API_FLAGS``."""
+    return (*options(*flags), ("API options (each variable also works with CONSUL_ in place of CASERVER_)", API_FLAGS))
+
+
+class CallFailed(CommandFailed):
+    """A request has failed. A further request with ``api`` goes to the server that has answered last."""
+
+    def __init__(self, message: str, api: API) -> None:
+        super().__init__(message)
+        self.api = api
+
+
+class API:
+    """The API of the agent that flags and environment name."""
+
+    def __init__(
+        self,
+        parsed: Parsed,
+        environ: Mapping[str, str],
+        *,
+        with_token: bool = True,
+        cas_of: Callable[[ClientSettings], tuple[str, ...]] = lambda _: (),
+        read_timeout: float = 0,
+        one_server: bool = False,
+    ) -> None:
+        """UsageError if the token file cannot be read, ClientError for an invalid address or token.
+
+        ``cas_of`` returns more CAs for a server. ``one_server`` is for commands about the addressed server itself.
+        """
+
+        def complete(server: ClientSettings) -> ClientSettings:
+            return replace(server, ca_pems=cas_of(server))
+
+        settings = client_settings(parsed, environ)
+        settings = replace(settings, read_timeout=read_timeout or settings.read_timeout)
+        if not with_token:
+            settings = replace(settings, token=None)
+        elif file := token_file(parsed, environ):
+            settings = replace(settings, token=_read_token(file))
+        ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
+        warn([*_ignored_tls(parsed, settings), *ignored_tokens])
+        others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
+        self.client = Failover(settings, others, complete) if others else OneServer(complete(settings))
+        self._servers = settings, others, complete
+        self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}
+        self._stale = {"stale": ""} if parsed.switch("stale") else {}
+
+    def for_threads(self, read_timeout: float) -> Client:
+        """Return a further client of the same servers, which threads can share."""
+        settings, others, complete = self._servers
+        return Failover(replace(settings, read_timeout=read_timeout), others, complete)
+
+    def call(
+        self,
+        failure: str,
+        method: str,
+        path: str,
+        *,
+        query: Mapping[str, str] | None = None,
+        body: bytes | BinaryIO | None = None,
+        into: BinaryIO | None = None,
+        idempotency_key: str = "",
+    ) -> Answer:
+        """Send one request; CommandFailed with ``failure`` in front if it does not succeed."""
+        merged = {**self.query, **(self._stale if method == "GET" else {}), **(query or {})}
+        try:
+            return self.client.call(method, path, query=merged, body=body, into=into, idempotency_key=idempotency_key)
+        except ClientError as exc:
+            raise CallFailed(described(exc, failure), self) from exc
+
+    def get(self, failure: str, path: str, **query: str) -> Any:
+        """Return the JSON answer to a GET request."""
+        return self.call(failure, "GET", path, query=query).json()
+
+
+def described(exc: ClientError, failure: str = "") -> str:
+    """Return the message of a failed call, with its remedy on a second line."""
+    text = f"{failure}: {exc}" if failure else str(exc)
+    remedy = exc.remedy or ("find out why: caserver connect ca doctor" if f"({NO_LEADER})" in str(exc) else "")
+    return for_people(text + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else ""))
+
+
+def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSettings:
+    """Return the settings of ``API_FLAGS`` and their variables, but do not read a token file."""
+
+    def path(flag: str, default: Path | None) -> Path | None:
+        text = parsed.text(flag)
+        return Path(text) if text else default
+
+    token = parsed.text("token") or variable(environ, "HTTP_TOKEN")
+    defaults = ClientSettings.from_environ(environ)
+    return replace(
+        defaults,
+        address=parsed.text("http-addr") or defaults.address,
+        token=Secret(token) if token else None,
+        ca_file=path("ca-file", defaults.ca_file),
+        ca_path=path("ca-path", defaults.ca_path),
+        client_cert=path("client-cert", defaults.client_cert),
+        client_key=path("client-key", defaults.client_key),
+        tls_server_name=parsed.text("tls-server-name") or defaults.tls_server_name,
+    )
+
+
+def token_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
+    """Return the file with the token, if one applies. As in Consul, a flag beats a variable, and then a file beats a token.
+
+    admin.env sets CONSUL_HTTP_TOKEN_FILE. A user who sets CASERVER_HTTP_TOKEN in that shell must not act as the manager.
+    """
+    if not is_released() and environ.get("CASERVER_HTTP_TOKEN") and not environ.get("CASERVER_HTTP_TOKEN_FILE"):
+        return parsed.text("token-file")
+    return parsed.text("token-file") or ("" if parsed.text("token") else variable(environ, "HTTP_TOKEN_FILE"))
+
+
+def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | None) -> Iterator[str]:
+    """Yield a warning if the command acts with another token than its caller may think."""
+    text = used.reveal() if used else ""
+    if parsed.text("token-file"):
+        if parsed.text("token") not in ("", text):
+            yield "-token is ignored, because -token-file is given"
+    elif not parsed.text("token"):
+        if text and (empty := [each for each in ("token", "token-file") if each in parsed.given]):
+            yield f"-{empty[0]} is empty, so the token of the environment is used"
+        elif variable(environ, "HTTP_TOKEN") not in ("", text):
+            yield "CONSUL_HTTP_TOKEN is ignored, because CONSUL_HTTP_TOKEN_FILE is set; unset one of them"
+
+
+def _ignored_tls(parsed: Parsed, settings: ClientSettings) -> Iterator[str]:
+    """Yield a warning if a flag asks for a protection that the call does not have."""
+    given = [each for each in ("ca-file", "ca-path", "client-cert", "client-key") if parsed.text(each)]
+    if given and not Client(replace(settings, token=None)).is_https:
+        yield f"-{given[0]} is ignored, because the address is plain HTTP; write https://"
+    elif given and given[0].startswith("ca-") and not settings.verify:
+        yield f"-{given[0]} is ignored, because CONSUL_HTTP_SSL_VERIFY is false; unset it to verify the server"
+    elif parsed.text("client-key") and not settings.client_cert:
+        yield "-client-key is ignored, because -client-cert is missing"
+
+
+def _other_servers(address: str, environ: Mapping[str, str]) -> Sequence[str]:
+    """Return the listed servers other than ``address``. If it is not listed, it may be of another cluster, and has none."""
+    listed = dict.fromkeys(environ.get("CASERVER_HTTP_SERVERS", "").replace(",", " ").split())
+    return [each for each in listed if each != address] if address in listed else ()
+
+
+def _read_token(file: str) -> Secret | None:
+    try:
+        token = read_text(checked_path(file, any_form=True), may_be_empty=True).strip()
+    except Unreadable as exc:
+        raise UsageError(f"Error loading token file {exc.filename}: {exc.strerror}; {exc.remedy}") from exc
+    if not token:  # no error, as in Consul
+        complain(f"The token file {file} is empty, so no token is sent")
+    return Secret(token) if token else None

@@ -1,0 +1,1 @@
+"""The commands about the servers of a running cluster."""

@@ -1,0 +1,1 @@
+"""``caserver ui``: the page on a local port."""

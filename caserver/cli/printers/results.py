@@ -1,0 +1,43 @@
+"""The result of a command, as text or as JSON. With -format=json, standard output has the JSON and nothing else."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from caserver.cli.frame.flags import Flag, Parsed
+from caserver.cli.frame.style import is_released
+from caserver.cli.printers.output import as_json, complain, emit, escaped, say
+
+HERE, ADMIN_SHELL = "this machine", "admin shell"
+# The flag of the commands that set up a machine.
+SETUP_FORMAT = Flag(
+    "format",
+    "Output format. The default is text. The JSON says whether anything has changed, or would change in a dry run, and "
+    "lists files and next commands. It has no secret. Messages then go to standard error.",
+    choices=("text", "json"),
+)
+
+
+def show_data(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
+    """Like ``output.show``, for a document with text from users: commands in that text keep their spelling."""
+    if parsed.text("format") == "json":
+        return emit(as_json(document))
+    text = as_text(escaped(document))
+    return emit(text if is_released() else text.rstrip("\n"))
+
+
+def narrate(parsed: Parsed, text: str) -> None:
+    """Print a message about one step of a command that ends with ``conclude``."""
+    (complain if parsed.text("format") == "json" else say)(text)
+
+
+def conclude(parsed: Parsed, document: Any) -> None:
+    """Print the result if the user has asked for JSON. The text was printed step by step, with ``narrate``."""
+    if parsed.text("format") == "json":
+        emit(as_json(document))
+
+
+def next_command(place: str, command: str) -> dict[str, str]:
+    """Return an item of the member ``Next``. ``place`` is ``HERE``, ``ADMIN_SHELL`` or the address of a server."""
+    return {"On": place, "Command": command}

@@ -1,0 +1,1 @@
+"""The set-up of a machine: ``init``, ``install`` and ``uninstall``."""

@@ -1,0 +1,494 @@
+"""The verb ``init``: write the files of a new cluster, one folder for each server; also from a backup, or for further servers."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import os
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from caserver.cli.files.init_texts import AGENT, CA, CONNECT, ENV, FOLLOW, JOIN, TOKEN
+from caserver.cli.files.seal_flags import SEAL_FLAGS, sealing_of, settings_text
+from caserver.cli.files.secret_files import import_remedy, key_ids, new_opener, text_of, to_stored
+from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.printers.output import complain, listed_faults, warn_of_even_servers
+from caserver.cli.printers.results import HERE, SETUP_FORMAT, narrate, next_command
+from caserver.cli.printers.streams import OutputFailed
+from caserver.cli.programs.agent import SOURCES, load
+from caserver.cli.setup.init_kubernetes import MANIFEST, manifest
+from caserver.cli.setup.init_report import conclude_files, report_servers
+from caserver.cli.setup.init_restore import (
+    FORMER_FLAG,
+    SECRET_FLAG,
+    UNWRITTEN,
+    Origin,
+    keyring_of,
+    lost_cluster,
+    restored_files,
+)
+from caserver.common.environment import SystemEntropy
+from caserver.common.files import replacing
+from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import printable
+from caserver.common.text.text_files import read_text
+from caserver.errors import InvalidConfig
+from caserver.server.config.acl_settings import token_sha256
+from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
+from caserver.server.internode.addresses import ServerAddress, add_peer_command
+
+if TYPE_CHECKING:
+    from caserver.server.config.agent_config import AgentConfig
+    from caserver.server.config.servers import Peer
+    from caserver.server.keys.sealed_secret.sealing import Sealing
+
+_SETTINGS = (
+    Flag(
+        "datacenter",
+        "Name of the datacenter, a part of every SPIFFE ID. The default is dc1.",
+        key="datacenter",
+        kind=Kind.WORD,
+    ),
+    Flag(
+        "name",
+        "Further name for HTTPS, such as that of a load balancer.",
+        takes=Takes.VALUES,
+        key="tls.names",
+        kind=Kind.HOST,
+    ),
+    Flag(
+        "https-port", "Port of the API. The default is 8501.", placeholder="port", key="ports.https", kind=Kind.NUMBER
+    ),
+    Flag(
+        "http-port",
+        "Port of the API on loopback. The default is 8500.",
+        placeholder="port",
+        key="ports.http",
+        kind=Kind.NUMBER,
+    ),
+    Flag(
+        "server-port", "Port for Raft. The default is 8300.", placeholder="port", key="ports.server", kind=Kind.NUMBER
+    ),
+    Flag(
+        "forward-port",
+        "Port for forwarded requests. The default is 8303.",
+        placeholder="port",
+        key="ports.forward",
+        kind=Kind.NUMBER,
+    ),
+)
+_NEW_CA = (
+    Flag(
+        "domain",
+        "Give each leaf SERVICE.NAME as its DNS name and common name, which ordinary clients and databases check.",
+        placeholder="name",
+        kind=Kind.HOST,
+    ),
+    Flag(
+        "trust-domain",
+        "Name of the CA in every SPIFFE ID, such as example.org. It cannot change later. The default is UUID.consul.",
+        placeholder="name",
+        kind=Kind.WORD,  # as exact as the setting, because the name is for ever
+    ),
+)
+_RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path", kind=Kind.READ)
+# Leaves per second. With the default of 50, a revocation of 10,000 hosts takes four minutes; with more, it overloads small servers.
+_SIGNING_LIMIT = 300
+
+
+def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
+    """Return the addresses by name, and add the faults that the checks of a configuration do not find."""
+    servers: dict[str, str] = {}
+    for each in arguments:
+        name, _, given = each.partition("=")
+        address = given.removeprefix("[").removesuffix("]").removesuffix(".").lower()
+        is_usable = is_host(address) and "%" not in address
+        with suppress(ValueError):
+            ip = ipaddress.ip_address("127.0.0.1" if address == "localhost" else address)
+            ip = getattr(ip, "ipv4_mapped", None) or ip
+            address, is_usable = str(ip), is_usable and not (ip.is_multicast or str(ip).startswith("fe80:"))
+        if name.lower() in (ENV, CA, TOKEN):
+            faults.append(f"{each}: init writes a file with this name; choose another one")
+        if name.lower() in map(str.lower, servers):
+            faults.append(f"{each}: the name is repeated; give each server its own, not only in another case")
+        if not given:
+            faults.append(f"{each}: no address; write NAME=ADDRESS, such as ca1=10.0.0.1")
+        elif not is_usable:
+            faults.append(f"{each}: not an address; give an IP address or DNS name, and set ports with the flags")
+        elif address in servers.values():
+            faults.append(f"{each}: the address is repeated; on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3")
+        servers.setdefault(name, address)
+    if len({is_loopback(each) for each in servers.values() if is_host(each)}) > 1:
+        local = ", ".join(filter(is_loopback, servers.values()))
+        faults.append(f"{local}: other machines cannot reach loopback; use it for all servers or for none")
+    return servers
+
+
+def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, object]:
+    """Return the settings of the new CA, and add the faults of their flags."""
+    from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of  # noqa: PLC0415 - as below
+    from caserver.pki.spiffe import choice_problem  # noqa: PLC0415
+
+    settings: dict[str, object] = {"csr_max_per_second": _SIGNING_LIMIT}
+    if given := parsed.text("domain"):
+        domain = domain_of(template_of(given.removesuffix(".").lower()))
+        if domain is None:
+            faults.append(f'-domain: "{given}" is not a DNS name; give only a domain, such as mesh.internal')
+        elif not common_name("a", domain):
+            faults.append(f"-domain: a common name has at most {COMMON_NAME_MAX} characters; give a shorter domain")
+        else:
+            settings |= dict.fromkeys(("leaf_dns_names", "leaf_common_name"), template_of(domain))
+    if chosen := parsed.text("trust-domain"):
+        if problem := choice_problem(chosen):
+            faults.append(f'-trust-domain: "{chosen}" {problem}; give a name such as example.org')
+        settings["trust_domain"] = chosen
+    return settings
+
+
+def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | None) -> AgentConfig:
+    """Return the settings that all servers share; CommandFailed with every fault. ``defaults`` name the secret."""
+    from msgspec.structs import replace  # noqa: PLC0415
+
+    from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
+
+    faults: list[str] = []
+    servers = _servers(parsed.arguments, faults)
+    # An address with a fault gets a substitute, so that the fault is reported once and the name is still checked.
+    peers = {
+        name: {"address": each if is_host(each) and each not in [*servers.values()][:place] else f"server{place}"}
+        for place, (name, each) in enumerate(servers.items())
+    }
+    flags: dict[str, object] = {each.key: parsed.given[each.name] for each in _SETTINGS if each.name in parsed.given}
+    faults += [f"-{name}: no value; give one, or remove the flag" for name, each in parsed.given.items() if each == ""]
+    faults += [f"{key}: -1 is not a port; give a port number" for key, each in flags.items() if each == "-1"]
+    flags |= {f"connect.ca_config.{key}": value for key, value in _ca_config(parsed, faults).items()}
+    flags = {**defaults, **flags, "peer": peers, "tls.auto": True, "data_dir": "/var/lib/caserver"}
+    try:
+        config = AgentConfig.load([], flags=flags, environ={}, hostname=next(iter(servers)))
+    except InvalidConfig as exc:
+        lines = (line.removeprefix("flag: ") for line in exc.detail.splitlines())
+        faults += [line for line in lines if not line.startswith("node_name")]  # follows from the fault of a peer
+    if faults:
+        text = re.sub(r"(?m)^peer\.", "", "\n".join(map(printable, faults))).replace(
+            ", or -1 to turn the listener off", ""
+        )
+        text = re.sub(
+            r"(?m)^.*the secret is sealed.*$", "-secret-file: it is sealed; give -seal-with and -open-with", text
+        )
+        for each in (*_SETTINGS, SECRET_FLAG):
+            text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
+        raise CommandFailed(listed_faults("Nothing was written:", InvalidConfig(text)))
+    return replace(config, sealing=sealing)
+
+
+def _blocks(config: AgentConfig, others: Sequence[Peer] = ()) -> str:
+    blocks = [(each, each.server_port, each.forward_port) for each in others]
+    blocks += [(each, config.ports.server, config.ports.forward) for each in config.peers.values()]
+    return "\n".join(
+        f'peer "{each.name}" {{ address = "{each.address}", server_port = {server}, forward_port = {forward} }}'
+        for each, server, forward in blocks
+    )
+
+
+def _listen(address: str, names: Sequence[str]) -> tuple[str, ...]:
+    """Return the addresses on which a server listens; the first one is for the other servers."""
+    if is_loopback(address):
+        return (address,)
+    # Not the address itself: it is not local behind NAT, and Debian maps the own host name to 127.0.1.1.
+    if not is_ip(address):  # a name may have either kind of address, now or later
+        return ANY_IPV6, ANY_IPV4
+    own, other = (ANY_IPV6, ANY_IPV4) if ":" in address else (ANY_IPV4, ANY_IPV6)
+    return (own, other) if names else (own,)
+
+
+def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = ()) -> dict[str, str]:
+    """Return the texts of the files of each server, by their paths. The servers join the ``others``, if there are any."""
+    peers = _blocks(config, others) + (JOIN if others else "")
+    names, files = config.tls.names if config.tls else (), {}
+    tokens = token and f'\n  tokens {{ initial_management_sha256 = "{token_sha256(Secret(token)).hex()}" }}'
+    ca_config = {} if others else config.connect.ca_config  # a running cluster has its own, maybe with secrets
+    settings = "\n".join(f"    {key:16} = {json.dumps(value)}" for key, value in ca_config.items())
+    secrets = text_of(to_stored(config.cluster_secrets, config.sealing, UNWRITTEN))
+    for name, peer in config.peers.items():
+        listen = _listen(peer.address, names)
+        files[f"{name}/agent.hcl"] = AGENT.format(
+            name=name,
+            config=config,
+            sealing=settings_text(config.sealing),
+            peers=peers,
+            listen=listen,
+            https=" ".join(listen),
+            local=peer.address if is_loopback(peer.address) else "127.0.0.1",
+            names=json.dumps(names),
+            tokens=tokens,
+            connect=CONNECT.format(settings=settings) if settings else "connect { enabled = true }",
+            http=config.ports.http or -1,
+        )
+        files[f"{name}/cluster_secret"] = secrets
+    return files
+
+
+def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
+    """Return the texts of all files of a new cluster, by their paths in ``out``."""
+    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
+
+    files = _folders(config, token=token)
+    urls = [f"https://{each}" for each in config.https_servers()]
+    variables = {"HTTP_ADDR": urls[0], "CACERT": out / CA, "HTTP_TOKEN_FILE": out / TOKEN}
+    lines = ["# Read this file with `.` in a shell. Commands of caserver then manage the cluster."]
+    lines += [f"export CASERVER_HTTP_SERVERS={shlex.quote(','.join(urls))}"]
+    lines += [f"export CONSUL_{name}={shlex.quote(str(value))}" for name, value in variables.items()]
+    lines += [FOLLOW.format(ca=CA, token=TOKEN)]
+    return files | {
+        CA: "".join(HttpsCA(keyring_of(config.cluster_secrets)).pems),
+        TOKEN: f"{token}\n",
+        ENV: "\n".join(lines),
+    }
+
+
+def _write(out: Path, files: Mapping[str, str | bytes]) -> list[Path]:
+    """Write all files or none, and return their paths. A rename of a complete directory would fail for a mount point."""
+    with ExitStack() as undo:
+        for name, text in files.items():
+            for directory in reversed((out / name).parents):
+                if not directory.is_dir():
+                    directory.mkdir(0o700 if directory.is_relative_to(out) else 0o777)
+                    undo.callback(directory.rmdir)
+            descriptor = os.open(out / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644 if name == CA else 0o600)
+            undo.callback((out / name).unlink)
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(os.fsencode(text))
+                file.flush()
+                os.fsync(descriptor)
+        undo.pop_all()
+    return [out / name for name in files]
+
+
+def _present(parsed: Parsed, environ: Mapping[str, str], out: Path) -> tuple[str, AgentConfig]:
+    """Return the newest source of the cluster's settings, and these settings."""
+    remedy = "on a running server, add -config-dir=/etc/caserver/conf.d"
+    if given := parsed.texts("config-file"):
+        configs = {", ".join(given): load(parsed, environ, initialized=True)}
+    else:
+        files = sorted(out.glob("*/agent.hcl"), key=lambda each: (each.stat().st_mtime, each))
+        configs = {str(each): load(Parsed(), {}, [str(each)], initialized=True) for each in files}
+    if not configs:
+        raise CommandFailed(
+            f"-out: {out} has no folder of a server; give the directory of the first init, or, {remedy}"
+        )
+    source, config = max(reversed(configs.items()), key=lambda each: each[1].sealing is not None)  # sealed, if any is
+    keys = {name: key_ids(each.cluster_secrets, name) for name, each in configs.items()}
+    if differing := [name for name in configs if keys[name] != keys[source]]:
+        fault = f"{differing[0]} and {source} have different cluster secrets"
+        raise CommandFailed(f"{fault}; delete the folders of removed servers and correct the others, or, {remedy}")
+    is_closed = config.acl.enabled and not config.acl.default_allow and not (config.tls and config.tls.verify_incoming)
+    if not (config.peers and config.auto_tls and config.https_servers() and is_closed):
+        raise CommandFailed(
+            f"{source}: -add needs peer blocks, and tls and acl as init writes them; copy this configuration instead, "
+            "and set node_name, a peer block for the new server and join_existing = true"
+        )
+    return source, config
+
+
+def _require_opening(config: AgentConfig, source: str, remedy: str) -> None:
+    """Refuse to copy a dead secret, with which the new server would never start."""
+    opener = new_opener()
+    for line in config.cluster_secrets:
+        result = opener.open(line, config.sealing)
+        if isinstance(result, Secret):
+            continue
+        if result.is_dead:
+            raise CommandFailed(f"{UNWRITTEN}: the secret of {source} does not open: {result.reason}\nFirst {remedy}")
+        complain(f"Warning: not checked whether the secret of {source} opens: {result.reason}")
+
+
+def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path) -> None:
+    """Write the folders of the servers in ``new``, with the settings of their cluster."""
+    from msgspec.structs import replace  # noqa: PLC0415
+
+    if taken := [name for name in new.peers if os.path.lexists(out / name)]:
+        raise CommandFailed(f"{out / taken[0]} exists, and init never overwrites; choose another name, or move it away")
+    source, present = _present(parsed, environ, out)
+    if is_loopback(new.own_address) != is_loopback(present.own_address):
+        raise CommandFailed(f"{source} has {present.own_address}; use loopback for all servers or for none")
+    addresses = {each.address for each in new.peers.values()}
+    others = [each for each in present.peers.values() if each.name not in new.peers and each.address not in addresses]
+    if not others:
+        raise CommandFailed(f"{source} has no other server to join; give the new one its own name and address")
+    remedy = "run `caserver secret seal` on this server" if parsed.texts("config-file") else import_remedy(out)
+    _require_opening(present, source, remedy)
+    config = replace(present, peers=new.peers)
+    written = _write(Path(os.path.realpath(out)), _folders(config, others=others))
+    if len(present.peers) == 1 and not parsed.texts("config-file"):
+        # With only its own block, an empty first server would create a second CA.
+        text = read_text(Path(source)).replace("join_existing", "# join_existing")
+        with replacing(Path(source).resolve()) as file:
+            file.write(f"{text}\n# Added servers.\n{_blocks(config)}{JOIN}\n".encode())
+        written.append(Path(source).resolve())
+        narrate(
+            parsed,
+            f"Appended the new servers to {source}. If it is installed, copy that end to {present.node_name}, too.",
+        )
+    for each in present.peers.values():
+        if each not in others:
+            complain(f"Warning: left out {each.name} at {each.address}, whose name or address a new server takes")
+    narrate(parsed, f"Wrote {', '.join(str(out / name) for name in new.peers)}, with the cluster secret of {source}.")
+    narrate(parsed, "Repeat there any later change of the secret, and your own settings in agent.hcl.\n")
+    added = {name: ServerAddress(each.address, config.ports.server) for name, each in new.peers.items()}
+    report_servers(parsed, config, written, [add_peer_command(name, address) for name, address in added.items()])
+
+
+def _require_usage(parsed: Parsed) -> None:
+    adds, restores = parsed.switch("add"), "restore" in parsed.given
+    sources = bool(parsed.texts("config-file")) + (SECRET_FLAG.name in parsed.given)
+    if not parsed.text("out") or not parsed.arguments:
+        raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
+    of_cluster = (*_SETTINGS, *SEAL_FLAGS, _RESTORE, SECRET_FLAG)
+    if adds and (given := [each.name for each in of_cluster if each.name in parsed.given]):
+        raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
+    if (adds or restores) and (given := [each.name for each in _NEW_CA if each.name in parsed.given]):
+        source = "-add keeps the CA of the cluster" if adds else "-restore takes the CA from the backup"
+        raise UsageError(f"{source}; remove -{given[0]}. `caserver help providers` says which settings can change")
+    if sources and not (adds or restores):
+        raise UsageError("-config-file and -config-dir need -add or -restore; -secret-file needs -restore")
+    if FORMER_FLAG.name in parsed.given and not restores:
+        raise UsageError(f"-{FORMER_FLAG.name} needs -restore")
+    if restores and sources != 1:
+        raise UsageError("-restore needs either -config-dir with the folder of a lost server, or -secret-file")
+
+
+def _require_empty(out: Path, remedy: str = "") -> None:
+    if out.exists() and {each.name for each in out.iterdir()} - {"lost+found"}:
+        raise CommandFailed(
+            f"-out: {out} is not empty, and init never overwrites; give a new or empty directory{remedy}"
+        )
+
+
+def _unwritable(out: Path, exc: OSError) -> CommandFailed:
+    return CommandFailed(f"-out: cannot write {out} ({exc.strerror}); correct that, or give another path")
+
+
+def _for_kubernetes(parsed: Parsed) -> None:
+    """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
+    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
+    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415
+    from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
+
+    flags = [f"-{name}" for name in parsed.given if name not in ("out", "kubernetes", "format")]
+    if others := [*flags, *parsed.arguments]:
+        raise UsageError(
+            f"-kubernetes writes only secrets; remove {printable(others[0])}. Servers and settings are in "
+            "deploy/kubernetes/servers.hcl"
+        )
+    if not parsed.text("out"):
+        raise UsageError("give -out=DIR")
+    entropy, out = SystemEntropy(), Path(parsed.text("out"))
+    whole = Path(os.path.realpath(out))
+    secret, token = generate_secret(entropy), f"{cluster_id_from(entropy.bytes(16))}\n"
+    https_ca = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
+    files = {"cluster_secret": f"{secret}\n", TOKEN: token, CA: https_ca}
+    files[MANIFEST] = manifest(cluster_secret=files["cluster_secret"], token=token, https_ca=https_ca)
+    try:
+        _require_empty(out)
+        written = _write(whole, files)
+    except OSError as exc:
+        raise _unwritable(out, exc) from exc
+    narrate(parsed, f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.")
+    narrate(parsed, f"Give its {MANIFEST} to `kubectl create -f`. `caserver help kubernetes` has the further steps.")
+    create = shlex.join(["kubectl", "create", "-f", str(whole / MANIFEST)])
+    conclude_files(parsed, out, written, Manifest=str(whole / MANIFEST), Next=[next_command(HERE, create)])
+
+
+def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
+    from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
+
+    if parsed.switch("kubernetes"):
+        _for_kubernetes(parsed)
+        return
+    _require_usage(parsed)
+    entropy, out, restores = SystemEntropy(), Path(parsed.text("out")), "restore" in parsed.given
+    sealing = sealing_of(parsed)
+    origin = (
+        lost_cluster(parsed, sealing) if restores else Origin({"cluster_secret": generate_secret(entropy)}, sealing)
+    )
+    sealing = origin.sealing
+    config = _checked(parsed, origin.settings, sealing)
+    copies, beginning, facts = restored_files(parsed, config, origin) if restores else ({}, "", {})
+    try:
+        if parsed.switch("add"):
+            _add(parsed, environ, config, out)
+            return
+        _require_empty(out, ", or -add")
+        whole = Path(os.path.realpath(out))
+        written = _write(whole, {**copies, **_files(config, whole, cluster_id_from(entropy.bytes(16)))})
+    except (OutputFailed, BrokenPipeError):  # the folders of -add are complete
+        raise
+    except OSError as exc:
+        raise _unwritable(out, exc) from exc
+    warn_of_even_servers(len(config.peers))
+    if sealing:
+        beginning += (
+            "Without its key service, the secret is lost, and so is every backup: see `caserver help sealed-secret`.\n"
+        )
+    secret = "sealed cluster secret" if sealing else "cluster secret"
+    narrate(parsed, f"Wrote {out}. It holds the {secret} and the management token: keep it safe.\n{beginning}")
+    joining = [] if restores else ["caserver invite -service=web -out=web.join"]
+    report_servers(parsed, config, written, ["caserver doctor", *joining], **facts)
+
+
+COMMANDS = (
+    Command(
+        words="init",
+        usage="[-add | -restore=FILE] -out=DIR [options] NAME=ADDRESS...",
+        arguments=Kind.TEXT,
+        description="Write the files of a new cluster. HTTPS, ACLs, the audit trail and backups are on.\n\n"
+        "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
+        "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
+        "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver server "
+        f"-config-file=DIR/NAME/agent.hcl`. DIR/{ENV} points your commands to the servers, {CA} and {TOKEN}.\n\n"
+        "With -seal-with and -open-with, the folders get only the sealed secret. The commands run here, and later on each "
+        "server. -add and -restore take them from the folders.\n\n"
+        "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
+        "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
+        "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
+        "With -restore, write a cluster that continues a lost one from its backup. Names, number and addresses of the "
+        "servers may be new. Secret, datacenter, ports and names come from the folder of a lost server in -config-dir. If "
+        "you have only the secret, give -secret-file and the options of the first init.\n\n"
+        f"With -kubernetes, name no servers. DIR then gets only the secrets, and {MANIFEST} with their Namespace and "
+        "Secrets for `kubectl create -f`.",
+        example="caserver init -out=cluster -domain=mesh.internal ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.8\n"
+        "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1\n"
+        "      $ caserver init -kubernetes -out=secrets",
+        flags=(
+            *options(
+                Flag(
+                    "out",
+                    "Directory for the files; new or empty, except with -add.",
+                    placeholder="path",
+                    kind=Kind.WRITE,
+                ),
+                *_NEW_CA,
+                *_SETTINGS,
+                *SEAL_FLAGS,
+                Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),
+                SETUP_FORMAT,
+            ),
+            (
+                "For further servers, or a lost cluster",
+                (
+                    Flag("add", "Write folders for a running cluster.", takes=Takes.NOTHING),
+                    _RESTORE,
+                    *SOURCES[:2],
+                    SECRET_FLAG,
+                    FORMER_FLAG,
+                ),
+            ),
+        ),
+        run=_init,
+    ),
+)

@@ -1,0 +1,1 @@
+"""The commands for stored data: backups, data directories and audit trails."""
