@@ -20,6 +20,7 @@ _HOLDER_VIEWS = "evidence pods progress reasons receipt reissue reported risks"
 _HOLDER_TABLES = "pod_table receipt_eviction report_table tallies"
 
 # Former path -> present path, below ``caserver``. A row for a package covers its modules; the longest match counts.
+# A module that has moved twice has two rows.
 MODULES = {
     **_moved("", "server.", "acl api audit authority config internode node operations providers raft state ui"),
     "agent": "server.daemon",
@@ -55,6 +56,9 @@ MODULES = {
     "client.holder_health": "health.holders",
     "state.holders": "server.holders.census",
     "server.state.views.holders": "server.holders.census",
+    "server.state.settings": "server.ca_settings",
+    "server.state.log": "server.replication.log",
+    **_moved("server.state.views.", "server.replication.", "key_change levels"),
     **_moved("cli.", "cli.frame.", "flags garbage names style verbs waiting"),
     **_moved("cli.", "cli.printers.", "causes colour lists output progress results streams"),
     **_moved("cli.", "cli.calls.", "api failover spiffe_ids"),
@@ -122,6 +126,9 @@ NAMES = {
     "server.authority.machines.presence": _moved("", "server.state.machine.host_ends.", "KEPT_MIN"),
     "server.authority.rotation.revocation": _moved("", "server.holders.findings.", "NAMED_MAX"),
     "server.node.leaf_cache": _moved("", "server.node.leaf_entries.", "LAST_TENTH"),
+    "server.state.views.lifecycle": _moved(
+        "", "server.replication.selectors.", "applied_index roots_index epoch links urgent_facts status_facts leader_of"
+    ),
     "state.commands": _moved("", "server.state.stored.results.", "Applied Reason Refused Result"),
     "state.configuration": _moved("", _SEALED, "secret_purpose"),
     "state.federation": _moved("", _LEVELS, "FEDERATION_LEVEL"),
@@ -154,21 +161,21 @@ def present_path(former: str) -> str:
     package = former
     while package and package not in MODULES:
         package = package.rpartition(".")[0]
-    return MODULES[package] + former.removeprefix(package) if package else former
+    return present_path(MODULES[package] + former.removeprefix(package)) if package else former
 
 
 def keep_names(module: str) -> None:
     """Let a loaded module answer to the names that it had. A module that has not moved calls this with ``__name__``."""
-    former = module.removeprefix("caserver.")
-    names, present = NAMES[former], sys.modules[f"caserver.{present_path(former)}"]
+    present = present_path(module.removeprefix("caserver."))
 
     def find(name: str) -> object:
-        if name not in names:
-            raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        path, _, present_name = names[name].rpartition(".")
-        return getattr(import_module(f"caserver.{path}"), present_name)
+        for former, names in NAMES.items():
+            if name in names and present_path(former) == present:
+                path, _, present_name = names[name].rpartition(".")
+                return getattr(import_module(f"caserver.{path}"), present_name)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
-    vars(present)["__getattr__"] = find
+    vars(sys.modules[f"caserver.{present}"])["__getattr__"] = find
 
 
 class FormerPaths:

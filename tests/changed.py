@@ -32,7 +32,7 @@ TESTS = {
         f"{_CLUSTERS} cluster/raft* cluster/streams* cluster/*_servers* cluster/recover* cluster/stale_name* "
         "fault/raft* fault/recover* fault/disk* fault/leader* fault/wiped* fault/torture*"
     ),
-    "caserver/server/state/*": _CLUSTERS,
+    "caserver/server/state/* caserver/*/replication/* caserver/*/ca_settings/*": _CLUSTERS,
     "caserver/server/state/stored/* caserver/server/state/machine/* caserver/server/operations/*": _RELEASES,
     "caserver/server/state/views/* caserver/server/holders/* caserver/server/node/re* caserver/cli/ca/revoke.py": _REVOCATION,
     "caserver/server/authority/*": f"{_CLUSTERS} fault/authority* cluster/clock* cluster/denial* cluster/pruning*",
@@ -45,7 +45,7 @@ TESTS = {
     "caserver/*restor* caserver/server/authority/post_quantum/*": "features/post_quantum/restore*",
     "caserver/server/authority/rotation/revocation*": _REVOCATION,
     "caserver/*holder* caserver/*revocation* caserver/*restor* caserver/*/hosts.py": "features/search",
-    "caserver/server/authority/rotation/* caserver/server/state/* caserver/server/node/*": "features/search",
+    "caserver/server/authority/rotation/* caserver/server/state/* caserver/*/replication/* caserver/*/ca_settings/* caserver/server/node/*": "features/search",
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
     "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
     "caserver/server/authority/grants/*": "features/grants",

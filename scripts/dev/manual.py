@@ -21,10 +21,10 @@ from caserver.health.codes import CODES, Code
 from caserver.host.signer import settings as signer
 from caserver.host.workload import known_keys as workload
 from caserver.server.api.routes.table import ROUTES
+from caserver.server.ca_settings.config_reader import SHARED_SETTINGS
 from caserver.server.config import known_keys as server
 from caserver.server.providers import known_keys as providers
 from caserver.server.providers.vault.settings import AUTH_KINDS, AuthKind, Holds
-from caserver.server.state.settings.config_reader import SHARED_SETTINGS
 
 DOCS = Path(__file__).resolve().parents[2] / "caserver" / "docs"
 PLACE = re.compile(

@@ -12,9 +12,9 @@ import pytest
 
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ProviderUnavailable
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Provider, SignedLeaf
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
-from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.openbao import Server, TLSFiles, in_memory, on_disk, unique

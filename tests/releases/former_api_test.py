@@ -7,9 +7,9 @@ import pytest
 from caserver.cli import main
 from caserver.common.text.fields import Secret
 from caserver.server.api.documents import ca as documents
+from caserver.server.ca_settings import configuration
 from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.vault.settings import VaultLocal
-from caserver.server.state.settings import configuration
 from caserver.server.state.stored import model
 from caserver.server.state.stored.model import Index
 from tests.contract.acl_world import get, guarded

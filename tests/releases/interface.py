@@ -147,11 +147,11 @@ async def _answers():
 
 
 def _settings():
+    from caserver.server.ca_settings.configuration import known_keys
     from caserver.server.config.consul_keys import IGNORED, JOIN_KEYS
     from caserver.server.config.former_keys import SOURCES
     from caserver.server.config.known_keys import KEYS
     from caserver.server.providers.vault.settings import AUTH_KINDS
-    from caserver.server.state.settings.configuration import known_keys
     from tests.testkit.builders.formats import FORMATS
 
     ignored = (f"{table}.{key}".lstrip(".") for table, keys in IGNORED.items() for key in keys)

@@ -45,7 +45,7 @@ from caserver.server.raft.storage.data_dir import DataDir
 from caserver.server.raft.storage.journal import Journal
 from caserver.server.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.server.raft.thread import bind_cluster, bind_level
-from caserver.server.state.log import Log, is_removed
+from caserver.server.replication.log import Log, is_removed
 from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
 from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
 from caserver.server.state.stored.commands import Command, IssueLeaves

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import Entry
 from caserver.server.raft.storage import recovery
+from caserver.server.replication.key_change import keyring_status
 from caserver.server.state.machine.state_machine import CAStateMachine
-from caserver.server.state.views.key_change import keyring_status
 from tests.sim.disk import Death, SimDisk
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from caserver.server.raft.ports import ChangeAnswer, Committed, Leadership, Outc
 from caserver.server.raft.storage.data_dir import DataDir
 from caserver.server.raft.storage.journal import Journal, Truncated
 from caserver.server.raft.storage.snapshot_file import Snapshot
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.removals import removals_of

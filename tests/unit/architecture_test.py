@@ -52,13 +52,13 @@ ROOMS = {
         "operations",
         "holders",
         "acl",
-        "state.log",
-        "state.views",
-        "state.settings",
+        "replication",
+        "ca_settings",
         "raft",
         "config",
         "internode",
         "keys",
+        "state.views",
         "state.machine",
         "state.stored",
     ),
@@ -86,8 +86,11 @@ ROOMS = {
 }
 # Forbidden although they go downwards: (importer, imported).
 FORBIDDEN = {
-    ("server.state", "server.config"): "a server's own settings never decide what is replicated",
-    ("server.state", "common.settings"): "a server's own settings never decide what is replicated",
+    **{
+        (f"server.{room}", settings): "a server's own settings never decide what is replicated"
+        for room in ("state", "replication", "ca_settings")
+        for settings in ("server.config", "common.settings")
+    },
     ("pki", "common.settings"): "certificates are made from arguments",
     ("client", "common.settings"): "a service uses the client without a settings file",
     ("server.authority", "server.providers.builtin"): "the authority asks what a provider can do, not its name",
@@ -404,7 +407,7 @@ def test_packages_export_few_names() -> None:
         ("caserver.server.api.call", "caserver.client.client"),  # between wings
         ("caserver.server.api.call", "caserver.host.workload.files"),
         ("caserver.host.signer.roots", "caserver.server.state.stored.model"),
-        ("caserver.server.state.views.links", "caserver.server.config.agent_config"),  # forbidden though downwards
+        ("caserver.server.replication.levels", "caserver.server.config.agent_config"),  # forbidden though downwards
     ],
 )
 def test_a_forbidden_import_is_found(importer: str, imported: str) -> None:

@@ -216,9 +216,9 @@ def load_to_run(parsed: Parsed, environ: Mapping[str, str]) -> AgentConfig:
 def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initialized: bool, check_expiry: bool) -> None:
     """Raise InvalidConfig if ``ca_config`` is wrong or cannot initialize a cluster."""
     from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415 - as in ``load``
+    from caserver.server.ca_settings.configuration import in_spelling_of, parse_initial  # noqa: PLC0415
     from caserver.server.providers.builtin.factory import initial_root_faults  # noqa: PLC0415
     from caserver.server.providers.registry import config_formats  # noqa: PLC0415
-    from caserver.server.state.settings.configuration import in_spelling_of, parse_initial  # noqa: PLC0415
 
     spare_id = cluster_id_from(SystemEntropy().bytes(16))
     formats = config_formats(environ, connect.file_dir)

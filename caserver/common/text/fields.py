@@ -155,6 +155,13 @@ def format_go_duration(seconds: float) -> str:
     return f"{sign}{minutes}m{last}" if minutes else sign + last
 
 
+def short_duration(seconds: float) -> str:
+    """Return a duration without its zeros: ``72h`` for ``72h0m0s``."""
+    text = format_go_duration(seconds)
+    text = text.removesuffix("0s") if text.endswith("m0s") else text
+    return text.removesuffix("0m") if text.endswith("h0m") else text
+
+
 def go_spelling(text: str) -> str:
     """Return a duration as Go and former releases read it: ``24h`` for ``1d``. Any other text stays as it is."""
     if _NOT_IN_GO.isdisjoint(text):

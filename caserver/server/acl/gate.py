@@ -23,7 +23,7 @@ from caserver.server.acl.permissions import (
 from caserver.server.acl.refusals import Refusal, Refusals
 from caserver.server.config.acl_settings import ACLSettings, token_sha256
 from caserver.server.keys.token_key import TokenKey
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.stored.acl import ANONYMOUS_ID, READ, WRITE, ACLMode, ACLState, Grant, ServiceIdentity, Token
 from caserver.server.state.stored.login import HOST_METHOD

@@ -45,10 +45,10 @@ from caserver.server.node.survey import Surveyor
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, Raft
+from caserver.server.replication.key_change import KeyHistory
+from caserver.server.replication.log import Log, Raft
+from caserver.server.replication.selectors import links
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.key_change import KeyHistory
-from caserver.server.state.views.lifecycle import links
 
 Key = TypeVar("Key")
 

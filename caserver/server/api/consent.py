@@ -13,8 +13,8 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import Call, NodeView
 from caserver.server.operations.post_quantum import Consent
 from caserver.server.operations.request import AnswerT, Request
+from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
-from caserver.server.state.views.levels import require_level
 
 PARAMETERS = REFUSAL, UNCHECKED = "allow-refusal", "allow-unchecked"
 _TRIALS_MAX = 2  # whose results a request can use; a new leader lacks the first result, and begins again

@@ -24,9 +24,9 @@ from caserver.server.api.route import Handler
 from caserver.server.api.signs import PAUSE_MIN, Waiter
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import passed
+from caserver.server.replication.log import passed
+from caserver.server.replication.selectors import applied_index
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.lifecycle import applied_index
 
 WAIT_DEFAULT = 300.0  # seconds that a blocking query waits by default (Consul: DefaultQueryTime)
 WAIT_MAX = 600.0  # seconds (Consul: MaxQueryTime)

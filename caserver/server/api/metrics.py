@@ -30,7 +30,7 @@ from caserver.server.node.survey import Survey, Surveyor
 from caserver.server.operations.ca import Expiry
 from caserver.server.operations.health import FindingsCounted
 from caserver.server.raft.status import RaftStatus
-from caserver.server.state.log import Log, Raft
+from caserver.server.replication.log import Log, Raft
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lineage import lineage
 

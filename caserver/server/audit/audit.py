@@ -31,7 +31,7 @@ from caserver.server.operations.cluster import LeadershipMoved
 from caserver.server.operations.jwts import JWTSigned, SignJWT
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.raft.ports import Committed, Leadership, NotCommitted, Outcome, OutcomeUnknown
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.commands import Command, IssueLeaves
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Result

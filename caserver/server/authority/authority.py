@@ -73,6 +73,8 @@ from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.authority.upkeep.validity import validity_problems
 from caserver.server.authority.writes import Write, WriteHandlers
+from caserver.server.ca_settings.comparison import not_in_force
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.holders.census import TakeCensus
 from caserver.server.holders.pods import PodLeaves
 from caserver.server.holders.records import Records
@@ -118,9 +120,7 @@ from caserver.server.operations.revocation import DismissHolders
 from caserver.server.operations.table import Handlers
 from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
-from caserver.server.state.settings.comparison import not_in_force
-from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ANONYMOUS_ID
 from caserver.server.state.stored.model import CAState, Index, LeafBatch
 from caserver.server.state.views.denial import denial

@@ -10,9 +10,9 @@ from msgspec import Struct
 from caserver.common.environment import Entropy
 from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
 from caserver.pki.certificates import describe
+from caserver.server.ca_settings.configuration import CAConfiguration, open_stored, seal
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.providers.ports import Cleanup, KeyDevice, Provider, Providers
-from caserver.server.state.settings.configuration import CAConfiguration, open_stored, seal
 from caserver.server.state.stored.model import CARoot, CAState, Effective, KeyName, RootID, StoredConfiguration
 from caserver.server.state.stored.sealed import NONCE_BYTES
 from caserver.server.state.views.lineage import lineage

@@ -22,7 +22,7 @@ import structlog
 from caserver.common.environment import Clock
 from caserver.errors import Unavailable
 from caserver.server.raft.ports import CLOCK_SKEW_MAX
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 
 LIMIT = CLOCK_SKEW_MAX
 STEADY = 60.0  # seconds

@@ -29,7 +29,7 @@ from caserver.server.operations.health import ProblemsRead, ReadProblems
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
 from caserver.server.raft.status import PeerStatus, RaftStatus
-from caserver.server.state.log import Log, Raft
+from caserver.server.replication.log import Log, Raft
 
 TRAILING_MAX = 250  # log entries that a healthy server may lack (Consul: MaxTrailingLogs)
 UNHEARD = -1.0  # last_contact of a server that has not answered since this server started

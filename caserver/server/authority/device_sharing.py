@@ -21,7 +21,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.operations.cluster import DeviceUse, ReadDeviceUse
 from caserver.server.operations.request import PEER_TIMEOUT
 from caserver.server.providers.ports import SharedDevice
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 
 _PAUSE = 0.1  # seconds between two questions while another server logs in
 _LEADER_WAIT = 2.0  # seconds for which the leader waits with a PIN that has worked; leaves may be waiting

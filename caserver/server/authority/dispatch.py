@@ -18,7 +18,7 @@ from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned
 from caserver.server.operations.request import Answer, Request, Signs
 from caserver.server.operations.table import Handlers, require_level_of
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 
 
 class Dispatcher:

@@ -11,7 +11,7 @@ from caserver.common.awaiting import first, shielded, within
 from caserver.common.environment import Clock
 from caserver.errors import CommitFailed, ProviderUnavailable
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
 PROVIDER_TIMEOUT = 45.0  # seconds for all provider calls of one task

@@ -23,14 +23,14 @@ from caserver.server.authority.rotation.intent import check_index
 from caserver.server.authority.rotation.plan import require_own_path
 from caserver.server.authority.upgrade import raise_level
 from caserver.server.authority.writes import Attempt, Submit, Write
+from caserver.server.ca_settings.configuration import CAConfiguration, parse_update
 from caserver.server.operations.ca import ChangeConfiguration
 from caserver.server.providers.ports import Inspection
-from caserver.server.state.log import Log, submit
-from caserver.server.state.settings.configuration import CAConfiguration, parse_update
+from caserver.server.replication.levels import common_level, require_level_for
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.stored.commands import Initialize, InitializeWithDomain
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Reason, Refused
-from caserver.server.state.views.levels import common_level, require_level_for
 
 INSPECT_TIMEOUT = 30.0  # seconds
 _CORRECT = "the CA is not initialized: correct ca_config in the files of all servers and"

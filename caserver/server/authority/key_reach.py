@@ -22,10 +22,10 @@ from caserver.server.operations.request import PEER_TIMEOUT, Request
 from caserver.server.operations.table import Handlers
 from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.levels import common_level
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.held_keys import key_of
-from caserver.server.state.views.levels import common_level
 from caserver.server.state.views.lineage import lineage
 
 CHECK_EVERY = 5.0  # seconds

@@ -26,13 +26,13 @@ from caserver.server.operations.cluster import (
     StageRestore,
 )
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.key_change import reports
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.expiry import is_idle
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.server.state.stored.model import RESTORE_IDLE, CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
-from caserver.server.state.views.key_change import reports
 
 _BUSY = (
     "another restore is in progress; wait until it ends and try again "

@@ -9,10 +9,10 @@ import structlog
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.server.authority.writes import Attempt, Submit, Write
 from caserver.server.operations.cluster import FinishUpgrade, UpgradeFinished
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.levels import highest_level, require_known
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.stored.commands import RaiseLevel
 from caserver.server.state.stored.results import Applied
-from caserver.server.state.views.levels import highest_level, require_known
 
 _log = structlog.get_logger("caserver.authority.upgrade")
 

@@ -13,7 +13,7 @@ Only an ``Attempt`` can, and a handler gets an ``Attempt`` only after these step
 The handler then decides a command and its answer. It may wait again, for a provider or a download. So the ``Attempt`` checks
 the permission once more, right before each proposal. A command that is already proposed is not taken back.
 
-Code without a caller uses ``state.log`` directly. ``tests/unit/server/authority/one_way_test.py`` lists those places.
+Code without a caller uses ``replication.log`` directly. ``tests/unit/server/authority/one_way_test.py`` lists those places.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.operations.request import Answer, Request, Writes
-from caserver.server.state.log import Log, commit, commit_once, submit
+from caserver.server.replication.log import Log, commit, commit_once, submit
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.stored.results import Result
@@ -40,7 +40,9 @@ ROUNDS = 3  # decisions on one request while other writes change the same thing
 
 T = TypeVar("T")
 Turn = ExclusiveTasks | asyncio.Lock
-Submit = Callable[[Command], Awaitable[Result]]  # ``Attempt.submit``, or ``state.log.submit`` if there is no caller
+Submit = Callable[
+    [Command], Awaitable[Result]
+]  # ``Attempt.submit``, or ``replication.log.submit`` if there is no caller
 
 
 class DecideAgain(Exception):
@@ -143,15 +145,15 @@ class Attempt:
         self._log = log
 
     async def submit(self, command: Command) -> Result:
-        """As ``state.log.submit``."""
+        """As ``replication.log.submit``."""
         return await submit(self._admitted(), command)
 
     async def commit(self, command: Command) -> None:
-        """As ``state.log.commit``."""
+        """As ``replication.log.commit``."""
         await commit(self._admitted(), command)
 
     async def commit_once(self, command: Command) -> int:
-        """As ``state.log.commit_once``."""
+        """As ``replication.log.commit_once``."""
         return await commit_once(self._admitted(), command)
 
     def _admitted(self) -> Log:

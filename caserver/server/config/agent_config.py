@@ -1,7 +1,7 @@
 """The settings of one server, read from files, environment and flags. All faults are reported at once.
 
 ``connect { ca_config }`` is passed on as it is: it initializes the replicated CA configuration, whose rules are in
-``state.settings.configuration``. The caller of ``AgentConfig.load`` supplies that check as ``check_ca``.
+``ca_settings.configuration``. The caller of ``AgentConfig.load`` supplies that check as ``check_ca``.
 """
 
 from __future__ import annotations

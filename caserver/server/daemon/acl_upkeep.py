@@ -30,7 +30,7 @@ from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.raft.ports import Leadership
 from caserver.server.raft.storage.disk import PosixDisk
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ACLMode
 from caserver.server.state.stored.model import CAState
 

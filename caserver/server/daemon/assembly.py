@@ -44,6 +44,7 @@ from caserver.server.authority.machines.presence import Presence
 from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.upkeep.forecast import https_certificate, own_https_certificate
 from caserver.server.authority.writes import Write
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
@@ -71,10 +72,9 @@ from caserver.server.operations.cluster import BackupsRead, ReadBackups
 from caserver.server.operations.jwts import JWTSigned
 from caserver.server.operations.request import Answer, Request
 from caserver.server.providers.ports import Providers
-from caserver.server.state.log import Log, Raft
-from caserver.server.state.settings.configuration import CAConfiguration
-from caserver.server.state.views.key_change import KeyHistory
-from caserver.server.state.views.lifecycle import status_facts
+from caserver.server.replication.key_change import KeyHistory
+from caserver.server.replication.log import Log, Raft
+from caserver.server.replication.selectors import status_facts
 
 
 class Server(Struct, frozen=True):

@@ -30,7 +30,7 @@ from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, cont
 from caserver.server.operations.request import Answer, Request
 from caserver.server.raft.storage.data_dir import marker_hint
 from caserver.server.raft.storage.file_names import DATA_FILES, FIRST_STATE
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
 EARLIER_FILE = "earlier-backups"  # in data_dir: names of the newest backups when it began

@@ -26,7 +26,7 @@ from caserver.server.daemon.health import Problem
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
 from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.views.decisions import access_sum, decisions
 

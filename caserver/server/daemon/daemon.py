@@ -25,6 +25,7 @@ from caserver.common.net.service_manager import notify, release_reloads
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
 from caserver.server.api.serving.server import ApiServer
+from caserver.server.ca_settings.configuration import CAConfiguration, parse_initial
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.listener_tls import check_files
 from caserver.server.config.listeners import BLOCKED_QUERIES
@@ -51,8 +52,7 @@ from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage.data_dir import REMOVED, Removed
 from caserver.server.raft.storage.journal import JournalFailed
-from caserver.server.state.log import is_removed
-from caserver.server.state.settings.configuration import CAConfiguration, parse_initial
+from caserver.server.replication.log import is_removed
 
 if TYPE_CHECKING:
     from caserver.server.node.channel import Channel

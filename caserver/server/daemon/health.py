@@ -21,11 +21,11 @@ from caserver.server.internode.addresses import add_peer_command
 from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, Raft
+from caserver.server.replication.log import Log, Raft
+from caserver.server.replication.selectors import leader_of
 from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.machine.sealing import keys_in_state
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.lifecycle import leader_of
 
 EXPIRY_CHECK = 600.0  # seconds between two checks of what expires
 LEADERLESS_MAX = ELECTION_GRACE  # seconds without a leader until this server is not ready

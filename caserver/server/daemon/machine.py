@@ -16,6 +16,7 @@ from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.server.audit.file import AuditFile
 from caserver.server.audit.trail import Trail
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.process import end_at_once
 from caserver.server.daemon.supervision import Supervisor
@@ -35,7 +36,6 @@ from caserver.server.raft.storage.disk import PosixDisk
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
 from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Result

@@ -18,8 +18,8 @@ from caserver.errors import InvalidConfig
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.replication.key_change import KeyHistory, change_fault
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.key_change import KeyHistory, change_fault
 
 if TYPE_CHECKING:
     from caserver.server.daemon.machine import RaftLog

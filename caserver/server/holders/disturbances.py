@@ -8,7 +8,7 @@ from caserver.common.environment import Clock
 from caserver.server.holders.presence import Coverage
 from caserver.server.holders.reported import records_presence
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
 _LOST_MAX = 100  # processes of servers

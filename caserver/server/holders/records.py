@@ -31,7 +31,7 @@ from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
 from caserver.server.holders.report_table import ReportTable
 from caserver.server.holders.reported import Reported, end_of, takes_reports
 from caserver.server.holders.tallies import Tallies, Tally
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
 

@@ -20,7 +20,7 @@ from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.health import ConditionRead, ReadCondition
 from caserver.server.operations.request import PEER_TIMEOUT
 from caserver.server.operations.table import Handlers
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 
 
 class OwnTrial(NamedTuple):

@@ -17,11 +17,11 @@ from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, recorded
 from caserver.server.acl.permissions import AGENT_READ, SERVICE_WRITE, Caller, Permission
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.cluster import ReadIndex
-from caserver.server.state.log import Log, passed
+from caserver.server.replication.log import Log, passed
+from caserver.server.replication.selectors import applied_index
 from caserver.server.state.stored.acl import ACLMode, Token
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.lifecycle import applied_index
 
 CATCH_UP = 2.0  # seconds that a refused caller waits at most for the copy to catch up
 _NO_HOST = "this token belongs to a joined host; use one from `caserver acl token create`, or from a login"

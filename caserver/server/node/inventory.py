@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.live_services import LiveServices
 

@@ -44,13 +44,14 @@ from caserver.server.node.leaf_requests import LeafRequests, NewLeaf, fail
 from caserver.server.node.receipts import Receipts
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, passed
+from caserver.server.replication.log import Log, passed
+from caserver.server.replication.selectors import epoch
 from caserver.server.state.machine.claims import NO_GRANTS, changed_services, grants_of
 from caserver.server.state.machine.revocation import revoked_roots
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.denial import denial
 from caserver.server.state.views.leaf_contents import OUTDATED, has_revisions, revision_for
-from caserver.server.state.views.lifecycle import epoch, renew_at
+from caserver.server.state.views.lifecycle import renew_at
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import LAST_MINUTES
 

@@ -38,7 +38,7 @@ from caserver.server.operations.ca import (
 )
 from caserver.server.operations.request import Failure
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import leaf_key_type
 

@@ -35,10 +35,10 @@ from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.receipts import TALLIES_LEVEL, ExchangeReceipts, ReceiptPage
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
+from caserver.server.replication.selectors import links
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState
-from caserver.server.state.views.lifecycle import links
 
 PAGE = 1000  # receipts in a message
 _SERVICES_MAX = 5000  # in the lists of a message

@@ -18,7 +18,7 @@ from caserver.server.node.receipts import Receipts
 from caserver.server.node.record_file import RecordFile
 from caserver.server.raft.ports import Leadership
 from caserver.server.raft.storage.file_names import HOLDERS_FILE
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState
 

@@ -28,7 +28,7 @@ from caserver.server.node.archive import Making, Server
 from caserver.server.node.snapshot_checks import Verified, verify
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.stored.acl import Token

@@ -34,10 +34,10 @@ from caserver.server.holders.reported import Goal, Note, Reported, RevocationSte
 from caserver.server.holders.risks import Risk, risks
 from caserver.server.node.receipts import Receipts
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
+from caserver.server.replication.selectors import links
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.lifecycle import links
 
 # Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
 LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0

@@ -39,7 +39,7 @@ from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import Answer, AnswerT, Request
 from caserver.server.operations.table import require_level_of
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
 HELD_MAX = 4096  # requests that wait for a leader at once

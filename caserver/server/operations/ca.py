@@ -9,6 +9,7 @@ import msgspec
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
+from caserver.server.ca_settings.comparison import SettingChange
 from caserver.server.holders.findings import Finding
 from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.post_quantum import Consent, TrialResult
@@ -25,7 +26,6 @@ from caserver.server.operations.request import (
     operation,
 )
 from caserver.server.operations.revocation import Details, Orders
-from caserver.server.state.settings.comparison import SettingChange
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import Stolen
 

@@ -25,8 +25,8 @@ from caserver.server.operations import (
     revocation,
 )
 from caserver.server.operations.request import Answer, Operation, Request
-from caserver.server.state.log import Log
-from caserver.server.state.views.levels import highest_level, require_known, require_level
+from caserver.server.replication.levels import highest_level, require_known, require_level
+from caserver.server.replication.log import Log
 
 OPERATIONS: Mapping[type[Request[Any]], Operation[Any]] = {
     each: each.operation

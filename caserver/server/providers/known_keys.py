@@ -1,6 +1,6 @@
 """The keys of the CA configuration that belong to one provider, with their meanings. The factory of each provider reads them.
 
-The keys that all providers share are in ``state.settings.config_reader``.
+The keys that all providers share are in ``ca_settings.config_reader``.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ from msgspec import Struct, field
 from caserver.common.key_types import PrivateKey
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LeafTemplate
+from caserver.server.ca_settings.configuration import CAConfiguration, ConfigFormat
 from caserver.server.keys.private_keys import SignOnlyKey
-from caserver.server.state.settings.configuration import CAConfiguration, ConfigFormat
 from caserver.server.state.stored.model import CARoot, KeyName, RootID
 from caserver.server.state.views.lineage import Lineage
 

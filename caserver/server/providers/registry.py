@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caserver.common.environment import Clock, Entropy, InlineWorkers, SystemClock, SystemEntropy, Workers
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.factory import Pkcs11Factory
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.vault.factory import POOL_SIZE, VaultFactory
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.server.state.settings.configuration import CAConfiguration
 
 if TYPE_CHECKING:
     from caserver.server.providers.pkcs11.process import ModuleProcesses

@@ -10,7 +10,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.internode.releases import Release
 from caserver.server.operations.acl import OfferACLMode
-from caserver.server.state.log import submit
+from caserver.server.replication.log import submit
 from caserver.server.state.stored.commands import RaiseLevel
 from tests.contract.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
 from tests.contract.world import KEYRING

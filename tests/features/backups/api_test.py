@@ -15,7 +15,7 @@ from msgspec import structs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SEAL_PURPOSE
 from caserver.server.node import archive
-from caserver.server.state.log import submit
+from caserver.server.replication.log import submit
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.server.state.stored.model import CAState

@@ -18,7 +18,7 @@ from caserver.pki import tls
 from caserver.pki.jwt_svid import key_set
 from caserver.pki.spiffe_bundle import Owner, read_bundle
 from caserver.server.authority.federation.endpoints import FETCH_MAX
-from caserver.server.state.log import commit
+from caserver.server.replication.log import commit
 from caserver.server.state.stored.commands import RefreshPartner
 from tests.contract.acl_world import MASTER
 from tests.contract.partners import internet

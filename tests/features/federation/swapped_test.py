@@ -5,7 +5,7 @@ import msgspec
 from caserver.client.model.bundles import Bundles, learned
 from caserver.pki.bundle_list import BundleList
 from caserver.pki.certificates import der_fingerprint
-from caserver.server.state.log import submit
+from caserver.server.replication.log import submit
 from caserver.server.state.machine.federation_apply import is_same_source
 from caserver.server.state.stored.commands import RefreshPartner
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner, Remote

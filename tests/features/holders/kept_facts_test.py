@@ -7,7 +7,7 @@ from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.excusals import Excused
 from caserver.server.holders.failures import FAILURES_MAX, failure_changes
 from caserver.server.holders.reported import Note, NotedReport
-from caserver.server.state.log import in_parts
+from caserver.server.replication.log import in_parts
 from tests.contract.revoking import read
 from tests.testkit.rigs.led_fleet import led_fleet
 

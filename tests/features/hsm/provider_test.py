@@ -29,13 +29,13 @@ from caserver.server.operations.ca import (
 )
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.jobs import Create
+from caserver.server.replication.key_change import KeyHistory
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.device_keys import keys_in_use, with_released_keys
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.acl import ACLMode
 from caserver.server.state.stored.commands import ACLInitialize, RestoreChunk, RestoreCommit
-from caserver.server.state.views.key_change import KeyHistory
 from caserver.server.state.views.restore_report import restore_report
 from tests.testkit.builders.acl_states import MANAGEMENT
 from tests.testkit.builders.company import Company

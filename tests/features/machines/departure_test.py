@@ -4,7 +4,7 @@ import pytest
 import pytest_asyncio
 
 from caserver.pki.host_proof import make_proof
-from caserver.server.state.views.key_change import hosts_behind, steps_for_clients
+from caserver.server.replication.key_change import hosts_behind, steps_for_clients
 from caserver.server.state.views.lifecycle import EXPIRED_KEPT
 from tests.contract.acl_world import MASTER, at, get, put
 from tests.contract.revoking import fleet_of, read

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from caserver.common.environment import epoch_seconds
-from caserver.server.state.log import commit
+from caserver.server.replication.log import commit
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.commands import AddPartner, BeginChange

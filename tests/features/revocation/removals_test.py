@@ -9,7 +9,7 @@ import pytest_asyncio
 from caserver.client.trust import fingerprint
 from caserver.common.environment import epoch_seconds
 from caserver.server.internode.releases import Release
-from caserver.server.state.log import commit, submit
+from caserver.server.replication.log import commit, submit
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import PruneRoots, RaiseLevel

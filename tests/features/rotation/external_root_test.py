@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 from caserver.common.text.pem import Block, blocks
 from caserver.pki.certificates import load_certificate
 from caserver.pki.keys import pkcs8_pem
-from caserver.server.state.log import commit
+from caserver.server.replication.log import commit
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import RaiseLevel
 from tests.contract.acl_world import get, guarded, put

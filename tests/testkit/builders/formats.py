@@ -1,10 +1,10 @@
 """Reads and opens CA configurations with the formats of all providers, as a server without an environment does."""
 
 from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
+from caserver.server.ca_settings import configuration
 from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.registry import config_formats
 from caserver.server.providers.vault.factory import VaultFactory
-from caserver.server.state.settings import configuration
 
 FORMATS = config_formats({}, None)
 

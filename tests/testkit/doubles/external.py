@@ -21,6 +21,7 @@ from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.leaf_der import LeafSigner
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import (
     Backend,
     Health,
@@ -35,7 +36,6 @@ from caserver.server.providers.ports import (
 )
 from caserver.server.providers.vault import naming
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, RootID
 from tests.testkit.builders.formats import FORMATS
 from tests.testkit.doubles.fakes import FakeFactory, SeededEntropy

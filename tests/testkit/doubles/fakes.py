@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, release
 from caserver.common.key_types import CURVES, MLDSA_KEYS, PrivateKey
 from caserver.errors import CaserverError, NotLeader
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 from caserver.server.keys.private_keys import SignOnlyKey
@@ -39,7 +40,6 @@ from caserver.server.providers.ports import (
 )
 from caserver.server.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
 from caserver.server.state.machine.state_machine import CAStateMachine
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.model import CARoot, CAState

@@ -9,10 +9,10 @@ from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.errors import InvalidConfig
 from caserver.pki import certificates
 from caserver.pki.leaf_der import LeafSigner
+from caserver.server.ca_settings.configuration import CAConfiguration
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.ports import Health, Inspection, Prepared, ProviderFactory, SignedLeaf, TrialResult
-from caserver.server.state.settings.configuration import CAConfiguration
-from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.custody import Keeper
 from tests.testkit.doubles.fakes import SeededEntropy
 

@@ -18,10 +18,10 @@ from caserver.common.workers import ThreadWorkers
 from caserver.pki.certificates import describe
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Backend, Prepared, Provider, ProviderFactory, SigningOrder
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, Effective, Index, RootID
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs.openbao import Server, unique

@@ -12,6 +12,7 @@ from caserver.common.environment import Clock, Entropy, InlineWorkers, Workers
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents.agent import Reloaded
 from caserver.server.authority.writes import Write
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.assembly import Server, assemble
@@ -21,8 +22,7 @@ from caserver.server.node.to_leader import Hop
 from caserver.server.operations.request import Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.ports import Providers
-from caserver.server.state.log import Log, Raft
-from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.replication.log import Log, Raft
 from tests.testkit.doubles.fake_raft import FakeRaft
 from tests.testkit.doubles.fakes import FakeReset
 

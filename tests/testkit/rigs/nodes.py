@@ -26,6 +26,7 @@ from caserver.server.api.call import NodeView
 from caserver.server.authority.authority import Authority
 from caserver.server.authority.dispatch import Dispatcher
 from caserver.server.authority.leaves.checks import Checker
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.keys.keyring import Keyring
 from caserver.server.operations.ca import (
     ChangeConfiguration,
@@ -38,8 +39,7 @@ from caserver.server.operations.ca import (
 from caserver.server.operations.request import Answer, Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.ports import Providers
-from caserver.server.state.log import Log
-from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault

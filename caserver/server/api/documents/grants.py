@@ -7,11 +7,11 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, UnsetType
 
+from caserver.common.text.fields import short_duration
 from caserver.pki.granted_names import by_kind
 from caserver.server.api.documents.acl import duration_seconds
 from caserver.server.api.documents.ca import SIGN_MAX, Document, Duration
 from caserver.server.operations.grants import Names
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored import model
 from caserver.server.state.views.leaf_contents import LeafGrant, check_ttl
 

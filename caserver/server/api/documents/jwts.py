@@ -7,11 +7,11 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
+from caserver.common.text.fields import short_duration
 from caserver.pki.jwt_svid import AUDIENCES_MAX
 from caserver.server.api.documents.ca import Document, Duration, instant
 from caserver.server.authority.jwts.keys import rotation_at
 from caserver.server.operations.jwts import JWTSigned
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.jwt_issuer import Algorithm, JWTIssuer, JWTSettings
 
 

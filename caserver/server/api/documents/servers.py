@@ -20,8 +20,8 @@ from caserver.server.api.documents.ca import Count, Document, Expiry, instant
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.server.internode.releases import UNKNOWN, Release
 from caserver.server.operations.cluster import RecentEvent, ServersRead
+from caserver.server.replication.key_change import KeyHistory, KeyringStatus
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLState
-from caserver.server.state.views.key_change import KeyHistory, KeyringStatus
 
 CONSUL_VERSION = "1.8.7"  # the recorded one; clients enable features by it
 SERF_CHECK = "serfHealth"

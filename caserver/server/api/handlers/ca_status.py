@@ -33,9 +33,10 @@ from caserver.server.holders.progress import Progress, progress
 from caserver.server.holders.reasons import WORDS
 from caserver.server.node.survey import Survey
 from caserver.server.raft.ports import Leadership
+from caserver.server.replication.selectors import urgent_facts
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.model import CARoot, CAState, LeafBatch
-from caserver.server.state.views.lifecycle import kept_because, listed_until, renew_at, urgent_facts
+from caserver.server.state.views.lifecycle import kept_because, listed_until, renew_at
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
 from caserver.server.state.views.live_services import ServiceLeaves

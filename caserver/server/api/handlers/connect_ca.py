@@ -80,6 +80,8 @@ from caserver.server.operations.ca import (
     WithdrawRoot,
 )
 from caserver.server.operations.request import Failure, Request
+from caserver.server.replication.levels import require_level
+from caserver.server.replication.selectors import roots_index
 from caserver.server.state.machine.federation_apply import bundles_version
 from caserver.server.state.machine.given_roots import stored_given
 from caserver.server.state.machine.removals import ROOTS_LEVEL, named_roots
@@ -87,8 +89,7 @@ from caserver.server.state.stored.commands import SetCSR
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, HOLDERS_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.leaf_contents import grants_version, has_revisions
-from caserver.server.state.views.levels import require_level
-from caserver.server.state.views.lifecycle import renew_at, roots_index
+from caserver.server.state.views.lifecycle import renew_at
 from caserver.server.state.views.links import early_end
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1

@@ -26,11 +26,11 @@ from caserver.server.api.freshness import initialized, reached
 from caserver.server.api.handlers.connect_ca import check_ca, https_servers
 from caserver.server.authority.federation.offers import SignedOffer, offer_of
 from caserver.server.operations.federation import ChangePartner, Federate, Fetched, ReadPartners
+from caserver.server.replication.levels import require_level
 from caserver.server.state.machine.federation_apply import bundles_version, partner_named, partners_of
 from caserver.server.state.stored.federation import Endpoint, Federation, Remote
 from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.levels import require_level
 
 _PARAMETER_MAX = 255  # characters of a nonce or a trust domain
 # After a change, all hosts ask at once. Their answers name other services, but must share the memory of roots and keys.

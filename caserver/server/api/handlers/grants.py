@@ -27,11 +27,11 @@ from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.grants.claims import omitted_names
 from caserver.server.operations.grants import ChangeGrant, ChangeKeyGrant, GrantRequest, Names, RenewLeaves
 from caserver.server.operations.post_quantum import Consent
+from caserver.server.replication.levels import require_level
 from caserver.server.state.machine.claims import granted_services
 from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.views.leaf_contents import grant_for
-from caserver.server.state.views.levels import require_level
 
 
 async def list_services(node: NodeView, call: Call) -> Reply:

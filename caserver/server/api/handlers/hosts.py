@@ -24,12 +24,12 @@ from caserver.server.authority.grants.claims import address_warnings, sharing_wa
 from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
+from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.acl import ACLState, new_id
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, MACHINES_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.contacts import is_shared, is_silent, silence_doubt
-from caserver.server.state.views.levels import require_level
 
 LISTED = 15  # hosts in the status
 _ID_PART = 8  # characters from which a search looks into IDs; many of them contain a word like "db"

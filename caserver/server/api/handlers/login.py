@@ -36,9 +36,9 @@ from caserver.server.operations.login import (
     RemoveBindingRule,
     UpdateBindingRule,
 )
+from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.acl import new_id
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
-from caserver.server.state.views.levels import require_level
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _DECODING = "Bad request: Failed to decode request body: "

@@ -11,7 +11,7 @@ from caserver.server.acl.permissions import NODE_READ
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.servers import Check, Member, Node, Server
 from caserver.server.api.freshness import block, fresh_state, metadata
-from caserver.server.state.views.levels import running_releases
+from caserver.server.replication.levels import running_releases
 
 
 async def get_members(node: NodeView, call: Call) -> Reply:

@@ -45,9 +45,9 @@ from caserver.server.operations.cluster import (
     TransferLeadership,
 )
 from caserver.server.operations.health import ProblemsRead, ReadProblems
-from caserver.server.state.log import is_removed
+from caserver.server.replication.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
+from caserver.server.replication.log import is_removed
 from caserver.server.state.views.hosts import machine_methods
-from caserver.server.state.views.key_change import hosts_behind, keyring_status, next_step, steps_for_clients
 from caserver.server.state.views.partner_views import lacking_authority
 
 AUDIT_ENTRIES = 20  # in an answer, by default

@@ -24,8 +24,8 @@ from caserver.server.node.pod_chains import PodChains
 from caserver.server.operations.ca import IssuedLeaf, Terms
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Failure
+from caserver.server.replication.levels import require_level
 from caserver.server.state.views.leaf_contents import settings_of
-from caserver.server.state.views.levels import require_level
 
 
 async def sign(node: NodeView, call: Call) -> Reply:

@@ -32,10 +32,10 @@ from caserver.server.holders.evidence import unable_partners
 from caserver.server.holders.reported import RevocationStep, takes_reports
 from caserver.server.operations.ca import ReadRevocation, RevocationReport, Revoke
 from caserver.server.operations.revocation import Details, Orders
+from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.holders import SETTLE_MAX
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState, Stolen
-from caserver.server.state.views.levels import require_level
 
 _ABSENT = "It and the next members are absent if no root can go, and while a server of release 0.3.0 runs."
 _FINISHES = (

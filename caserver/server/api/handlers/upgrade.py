@@ -10,7 +10,7 @@ from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.operations.cluster import FinishUpgrade
-from caserver.server.state.views.levels import highest_level, running_releases, steps_to
+from caserver.server.replication.levels import highest_level, running_releases, steps_to
 
 
 class ServerRelease(Document, frozen=True):

@@ -23,7 +23,7 @@ from caserver.server.operations.acl import ModeStored, PolicyWritten, TokenWritt
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import AuthMethodWritten, BindingRuleWritten, HostWritten
 from caserver.server.operations.request import Answer, Request
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ACLState, Policy
 from caserver.server.state.stored.commands import ACLCommand
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host

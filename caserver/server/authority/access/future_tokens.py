@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.server.authority.clock_guard import LIMIT
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.commands import DeleteToken, SetHost
 from caserver.server.state.stored.login import Host

@@ -32,7 +32,7 @@ from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
 from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
 from caserver.server.operations.request import Answer
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.host_ends import end_after_login
 from caserver.server.state.machine.join_groups import member_of
 from caserver.server.state.machine.removals import key_conflict

@@ -16,7 +16,7 @@ from caserver.server.acl.issuers.risks import shared_claim
 from caserver.server.acl.machines.principals import Explained, principal_of, require_unbarred
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySetFault, KeySets
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import AuthMethod, Principal

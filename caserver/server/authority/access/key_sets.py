@@ -20,7 +20,7 @@ from caserver.pki.jws import USABLE_KEYS, VerifyingKey, keys_of_set, unusable_ke
 from caserver.server.authority.download import TIMEOUT, fetch
 from caserver.server.operations.login import KeySetFault as KeySetFault  # noqa: PLC0414 - part of this interface
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.login import AuthMethod, JWTConfig
 from caserver.server.state.stored.model import CAState
 

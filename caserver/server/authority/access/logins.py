@@ -45,7 +45,8 @@ from caserver.server.operations.login import (
     UpdateBindingRule,
 )
 from caserver.server.operations.request import Answer
-from caserver.server.state.log import Log
+from caserver.server.replication.levels import require_level
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ServiceIdentity, Token
 from caserver.server.state.stored.commands import (
     ACLCommand,
@@ -58,7 +59,6 @@ from caserver.server.state.stored.commands import (
 )
 from caserver.server.state.stored.login import SUBJECT_CLAIM, AuthMethod, BindingRule
 from caserver.server.state.stored.model import CAState
-from caserver.server.state.views.levels import require_level
 
 _LOCAL, _GLOBAL = "local", "global"
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")

@@ -44,7 +44,7 @@ from caserver.server.operations.acl import (
 )
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.request import Answer
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.removals import may_create_initial
 from caserver.server.state.stored.acl import (
     ANONYMOUS_ID,

@@ -21,7 +21,7 @@ from caserver.server.authority.federation.offers import FetchResult, leaf_domain
 from caserver.server.authority.federation.refresh import expires_at
 from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.federation_apply import is_same_source, partner_named, partners_of
 from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices

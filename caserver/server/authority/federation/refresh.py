@@ -21,7 +21,7 @@ from caserver.server.authority.federation.endpoints import Download, Fetcher, Fe
 from caserver.server.operations.federation import Fetched, PartnersRead, ReadPartners
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, commit
+from caserver.server.replication.log import Log, commit
 from caserver.server.state.machine.federation_apply import partner_named, partners_of
 from caserver.server.state.stored.commands import RefreshPartner
 from caserver.server.state.stored.federation import PARTNERS_MAX, Partner

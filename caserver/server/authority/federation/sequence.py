@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.state.log import Log, commit
+from caserver.server.replication.log import Log, commit
 from caserver.server.state.machine.federation_apply import sequence_of
 from caserver.server.state.stored.commands import RaiseSequence
 

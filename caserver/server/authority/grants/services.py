@@ -9,6 +9,7 @@ from math import ceil
 from msgspec import UNSET
 
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few, last_argument
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest
@@ -23,7 +24,6 @@ from caserver.server.holders.pods import PodLeaves, PodWait
 from caserver.server.holders.reissue import renew_window
 from caserver.server.operations.grants import ChangeKeyGrant, GrantChanged, GrantRequest, RenewLeaves
 from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.commands import RenewService, SetKeyGrant, SetServiceGrant
 from caserver.server.state.stored.model import CAState, RequestRecord, ServiceGrant
 from caserver.server.state.stored.results import Applied

@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
+from caserver.common.text.fields import short_duration
 from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
@@ -27,8 +28,7 @@ from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.keys.seals import JWTSeals
 from caserver.server.operations.jwts import ChangeIssuer, IssuerChanged, RotateJWTKey
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, commit_once
-from caserver.server.state.settings.comparison import short_duration
+from caserver.server.replication.log import Log, commit_once
 from caserver.server.state.stored.commands import AddJWTKeys, SetJWTSettings
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.jwt_issuer import (

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
-from caserver.common.text.fields import Secret
+from caserver.common.text.fields import Secret, short_duration
 from caserver.errors import Conflict, InvalidRequest, NotInitialized, NotLeader
 from caserver.pki.jws import Signer
 from caserver.pki.jwt_svid import LEEWAY, checked_audiences
@@ -23,8 +23,7 @@ from caserver.server.authority.jwts.keys import OFF
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
 from caserver.server.keys.seals import JWTSeals
 from caserver.server.operations.jwts import JWTSigned, SignJWT
-from caserver.server.state.log import Log
-from caserver.server.state.settings.comparison import short_duration
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.jwt_issuer import TTL_MIN, SigningKey
 from caserver.server.state.views.leaf_contents import settings_of
 

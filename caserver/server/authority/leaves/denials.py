@@ -16,7 +16,7 @@ from caserver.errors import Conflict, NotFound
 from caserver.pki.spiffe import check_service_name
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.operations.ca import ChangeDenial, DenialChanged
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.commands import SetDenied
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Refused

@@ -47,7 +47,7 @@ from caserver.server.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, Se
 from caserver.server.operations.pods import PodKey
 from caserver.server.operations.request import Failure
 from caserver.server.providers.ports import SignedLeaf, SigningOrder
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.ledger import BACKDATED
 from caserver.server.state.machine.revocation import key_refusal
 from caserver.server.state.stored.commands import IssueHeldLeaves, IssueLeaves

@@ -13,7 +13,7 @@ import structlog
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CommitFailed, CommitUnknown
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.ledger import Place
 from caserver.server.state.stored.commands import RecordSerials
 from caserver.server.state.stored.model import Index

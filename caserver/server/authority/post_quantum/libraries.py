@@ -13,7 +13,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.operations.post_quantum import LibraryRead, ReadLibrary
 from caserver.server.operations.request import Request
 from caserver.server.operations.table import Handlers
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 
 
 class Libraries:

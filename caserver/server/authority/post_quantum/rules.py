@@ -11,8 +11,8 @@ from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.pki.certificates import uses_mldsa
 from caserver.pki.post_quantum.parameters import LEAF_KEY_CHOICES, LEAF_KEY_TYPES, SETS, name_of
+from caserver.server.ca_settings.configuration import CAConfiguration, mldsa_fault
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.settings.configuration import CAConfiguration, mldsa_fault
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.partner_views import NO_BUNDLE_FORM

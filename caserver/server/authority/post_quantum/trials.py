@@ -37,7 +37,7 @@ from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.operations.post_quantum import MakeTrial, ReadTrial, TrialRead, TrialResult
 from caserver.server.operations.table import Handlers
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.stored.commands import SetTrial
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms

@@ -13,6 +13,7 @@ from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import will_accept
 from caserver.server.authority.rotation.returning_root import is_barred, way_to_return
 from caserver.server.raft.ports import Leadership
+from caserver.server.replication.levels import require_level
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.removals import (
     barred_roots,
@@ -25,7 +26,6 @@ from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import BarredRoot, CAState, RootID
 from caserver.server.state.views.held_keys import key_of, spent_keys
-from caserver.server.state.views.levels import require_level
 from caserver.server.state.views.lineage import lineage
 
 

@@ -18,7 +18,7 @@ from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import intermediates_for, same_authority
 from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.authority.rotation.path_limits import path_refusal, serial_refusal
-from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, CAState, RootID
 from caserver.server.state.views.lifecycle import linked_roots
 from caserver.server.state.views.lineage import Lineage, lineage

@@ -26,6 +26,8 @@ from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation.cross_signers import compromised_roots, vouching
 from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
+from caserver.server.ca_settings.config_reader import SHARED_KEYS
+from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.server.holders.census import AFTER_RESTORE, Census, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.excusals import stranded_by
@@ -36,12 +38,10 @@ from caserver.server.holders.reported import Goal
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, in_parts
+from caserver.server.replication.log import Log, in_parts
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.machine.trust_apply import link_name
-from caserver.server.state.settings.config_reader import SHARED_KEYS
-from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.commands import DropLinks, PruneRoots
 from caserver.server.state.stored.custody import Keeper

@@ -23,6 +23,7 @@ from caserver.server.authority.rotation.former_roots import (
     with_root,
     without_own_root,
 )
+from caserver.server.ca_settings.configuration import CAConfiguration, parse_update
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import (
     ChangeConfiguration,
@@ -34,7 +35,6 @@ from caserver.server.operations.ca import (
     UndoRotation,
 )
 from caserver.server.operations.post_quantum import Consent
-from caserver.server.state.settings.configuration import CAConfiguration, parse_update
 from caserver.server.state.stored.model import CAState, KeyName, RootID
 from caserver.server.state.views.held_keys import key_of
 from caserver.server.state.views.lineage import lineage

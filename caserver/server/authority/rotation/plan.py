@@ -35,14 +35,14 @@ from caserver.server.authority.rotation.root_change import (
     with_effective,
     with_pods,
 )
+from caserver.server.ca_settings.comparison import changes
+from caserver.server.ca_settings.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.server.holders.pods import NO_PODS, PodWait
 from caserver.server.holders.reissue import reissue_time
 from caserver.server.operations.ca import Effect, Plan, RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.device_keys import is_destroyed
 from caserver.server.state.machine.revocation import revoked_roots
-from caserver.server.state.settings.comparison import changes
-from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, CAState, Index
 from caserver.server.state.views.algorithms import Algorithms

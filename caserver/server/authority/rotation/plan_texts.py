@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
+from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.certificates import describe
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, template_of
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign
 from caserver.server.authority.rotation.former_roots import distrust_steps
+from caserver.server.ca_settings.comparison import SettingChange
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import Effect, RootChange
 from caserver.server.state.machine.expiry import unexpired
-from caserver.server.state.settings.comparison import SettingChange, short_duration
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, CAState, Effective
 from caserver.server.state.views.lineage import Lineage, lineage
 

@@ -25,9 +25,9 @@ from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot, bridge, plain_return, same_root
 from caserver.server.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.server.authority.rotation.root_change import new_links, unreachable_warning
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Prepared
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import ActivateRoot, SetIntermediate, SetOwnIntermediate
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, CAState, Change, RootID

@@ -62,7 +62,7 @@ from caserver.server.operations.ca import (
     WithdrawRoot,
 )
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import BEGUN, course_of, deliveries, is_held, is_unfinished, revoked_roots

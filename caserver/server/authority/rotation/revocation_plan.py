@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest, NotFound
@@ -21,7 +22,6 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.revocation import course_of, is_unfinished, latest_deletions, revoked_roots
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen

@@ -24,7 +24,7 @@ from caserver.server.holders.reissue import urgent_window
 from caserver.server.holders.reported import records_presence, takes_reports
 from caserver.server.operations.ca import Confirmations, RevocationReport
 from caserver.server.operations.revocation import Details, Wait
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import course_of, deliveries, is_held
 from caserver.server.state.stored.model import CAState, Revocation, RootID

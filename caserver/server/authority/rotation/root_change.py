@@ -27,12 +27,12 @@ from caserver.pki.keys import key_info
 from caserver.pki.post_quantum.parameters import name_of, type_and_bits
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes, within_limits
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.holders.pods import PodWait
 from caserver.server.holders.reissue import reissue_time, renew_window
 from caserver.server.operations.ca import RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.expiry import kept_until
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, CAState, Effective
 from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.leaf_contents import settings_of

@@ -45,13 +45,14 @@ from caserver.server.authority.rotation.plan import PlannedChange, keeps_externa
 from caserver.server.authority.rotation.preparation import Preparation, PreparedChange, without_old_key
 from caserver.server.authority.rotation.root_change import completed_root_change, with_pods
 from caserver.server.authority.writes import Attempt, Submit, Write
+from caserver.server.ca_settings.configuration import CAConfiguration, same_meaning
 from caserver.server.holders.pods import PodLeaves, PodWait
 from caserver.server.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Inspection
-from caserver.server.state.log import Log, submit
+from caserver.server.replication.levels import require_level, require_level_for
+from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.device_keys import new_key_name
-from caserver.server.state.settings.configuration import CAConfiguration, same_meaning
 from caserver.server.state.stored.commands import (
     AbortChange,
     ActivateRoot,
@@ -63,7 +64,6 @@ from caserver.server.state.stored.commands import (
 from caserver.server.state.stored.model import CARoot, CAState, Change, Index, RequestRecord, StoredConfiguration
 from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.held_keys import key_of
-from caserver.server.state.views.levels import require_level, require_level_for
 from caserver.server.state.views.lineage import lineage
 
 ABORTED_CLEANUP_AFTER = 60  # seconds after an aborted change; a late provider call may still create something

@@ -24,12 +24,12 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.upkeep.needed_keys import Answers, AskBackups, backups_of_servers, why_needed
 from caserver.server.authority.writes import Attempt, Write
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.server.providers.ports import Leftovers
-from caserver.server.state.log import Log, commit
+from caserver.server.replication.log import Log, commit
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.inheritance import is_inherited
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import EndCleanup
 from caserver.server.state.stored.model import CAState, PendingCleanup
 from caserver.server.state.stored.results import Applied, Reason, Refused

@@ -16,7 +16,7 @@ from caserver.server.holders.excusals import Excused, excusals_of
 from caserver.server.holders.failures import failure_changes
 from caserver.server.holders.records import Records
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, commit, in_parts
+from caserver.server.replication.log import Log, commit, in_parts
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.revocation_commands import EndExcusals, KeepFailures
 

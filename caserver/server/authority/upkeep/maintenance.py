@@ -29,7 +29,7 @@ from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.operations.ca import RenewIntermediate, RotateRoot
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log, commit
+from caserver.server.replication.log import Log, commit
 from caserver.server.state.stored.commands import ExpireLeaves, PruneRoots, RestoreAbort
 from caserver.server.state.stored.model import CARoot, CAState, Index, PendingCleanup
 from caserver.server.state.views.lifecycle import (

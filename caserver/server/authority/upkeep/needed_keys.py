@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from caserver.errors import CaserverError
 from caserver.server.operations.cluster import BackupsRead
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
 Answers = Mapping[str, BackupsRead | None]  # by server; None: it did not answer

@@ -19,7 +19,7 @@ from caserver.errors import CaserverError, Corrupt, NotInitialized
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.providers.ports import Health, Problem
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState, Index
 
 TIMEOUT = 30.0  # seconds for one check

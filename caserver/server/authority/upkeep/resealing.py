@@ -10,12 +10,12 @@ import structlog
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.server.keys.sealed_values import Resealer
-from caserver.server.state.log import Log, commit
+from caserver.server.replication.key_change import resealing_obstacle
+from caserver.server.replication.log import Log, commit
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import Reseal
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import NONCE_BYTES, Sealed, sealed_key_id
-from caserver.server.state.views.key_change import resealing_obstacle
 
 _BYTES_MAX = 128 << 10  # in one command, far below the limit of the log; later commands take the rest
 _log = structlog.get_logger("caserver.authority.resealing")

@@ -23,7 +23,7 @@ from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth, Symptom, Symptoms
 from caserver.server.providers.ports import TRIAL_INTERVAL, Provider, TrialResult
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.log import Log
+from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import HOUR, CAState, Index
 
 TIMEOUT = 5.0  # seconds for one trial

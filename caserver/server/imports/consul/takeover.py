@@ -20,12 +20,12 @@ from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe, is_issued_by, load_certificate
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.server.acl.gate import TokenHasher
+from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
 from caserver.server.imports.consul import records
 from caserver.server.imports.consul.access import Access
 from caserver.server.keys.bundles import BLANK_NONCE, TakeoverKeys
 from caserver.server.keys.private_keys import OperatorKey, SignOnlyKey
 from caserver.server.node.archive import Meta
-from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, CAConfiguration, Formats, parse_initial, seal
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLState, with_tokens
 from caserver.server.state.stored.model import TAKEN_OVER, CARoot, CAState, Configuration, Effective, Index, Removals
 from caserver.server.state.views.lineage import root_of

@@ -20,14 +20,14 @@ from caserver.pki.operator_root import (
     operator_chain,
     operator_root_faults,
 )
+from caserver.server.ca_settings.config_reader import ConfigReader
+from caserver.server.ca_settings.configuration import CAConfiguration, Reading, same_pem
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.keys.private_keys import KeySetting, OperatorKey, SignOnlyKey
 from caserver.server.providers.builtin.provider import BuiltinProvider, Root
 from caserver.server.providers.known_keys import BUILTIN_SETTINGS
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import Provider, ProviderFactory
-from caserver.server.state.settings.config_reader import ConfigReader
-from caserver.server.state.settings.configuration import CAConfiguration, Reading, same_pem
-from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.model import CARoot
 from caserver.server.state.views.lineage import lineage
 

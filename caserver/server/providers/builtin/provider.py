@@ -26,10 +26,10 @@ from caserver.pki.keys import is_mldsa, key_info, public_key_der
 from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.operator_root import operator_chain, operator_root_faults
 from caserver.pki.serials import serial_from
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.local_key import LocalKey
 from caserver.server.providers.ports import Health, Inspection, OpenKey, Prepared, SignedLeaf, SigningOrder, TrialResult
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import RootID
 
 if TYPE_CHECKING:

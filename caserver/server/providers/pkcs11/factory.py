@@ -11,6 +11,9 @@ from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.fields import Fields
 from caserver.common.text.setting import keys_of
 from caserver.pki.operator_root import WITHOUT_URI
+from caserver.server.ca_settings.config_reader import ConfigReader
+from caserver.server.ca_settings.configuration import CAConfiguration, Reading, same_pem
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.config.device_settings import is_uri
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.builtin.factory import read_root_cert
@@ -20,9 +23,6 @@ from caserver.server.providers.pkcs11.device import Device, Module
 from caserver.server.providers.pkcs11.labels import is_trial_label
 from caserver.server.providers.pkcs11.provider import DeviceProvider
 from caserver.server.providers.ports import Provider, ProviderFactory, SharedDevice
-from caserver.server.state.settings.config_reader import ConfigReader
-from caserver.server.state.settings.configuration import CAConfiguration, Reading, same_pem
-from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, KeyName
 from caserver.server.state.views.held_keys import key_of

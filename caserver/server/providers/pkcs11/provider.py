@@ -17,11 +17,11 @@ from caserver.common.text.fields import Fault
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki.given_chain import read_chain
 from caserver.pki.keys import public_key_fault
+from caserver.server.ca_settings.config_reader import quoted
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.builtin.provider import BuiltinProvider
 from caserver.server.providers.pkcs11.device import NOT_SET_UP, Device
 from caserver.server.providers.ports import Inspection, OpenKey, Prepared
-from caserver.server.state.settings.config_reader import quoted
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.views.held_keys import key_of
 
 

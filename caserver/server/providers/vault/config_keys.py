@@ -18,6 +18,7 @@ from caserver.common.text import forms
 from caserver.common.text.fields import REDACTED, Fields, Secret, fold
 from caserver.common.text.text_files import NotAPath, checked_path
 from caserver.pki.certificates import certificates_fault
+from caserver.server.ca_settings.config_reader import ConfigReader, quoted
 from caserver.server.providers.vault.settings import (
     AUTH_KINDS,
     PARAM_PREFIX,
@@ -29,7 +30,6 @@ from caserver.server.providers.vault.settings import (
     address_problem,
     token_problem,
 )
-from caserver.server.state.settings.config_reader import ConfigReader, quoted
 
 _SLASHED = ("root_pki_path", "intermediate_pki_path", "namespace", "root_pki_namespace", "intermediate_pki_namespace")
 AUTH_KEYS = ("Type", "MountPath", "Params")

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.text.setting import keys_of
 from caserver.errors import InvalidConfig
+from caserver.server.ca_settings.configuration import CAConfiguration, Reading
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.providers.known_keys import VAULT_SETTINGS
 from caserver.server.providers.ports import Backend, Leftovers, Provider, ProviderFactory
 from caserver.server.providers.vault import config_keys, naming
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
-from caserver.server.state.settings.configuration import CAConfiguration, Reading
 from caserver.server.state.stored.model import CARoot
 
 if TYPE_CHECKING:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from caserver.common.text.fields import Fault
+from caserver.common.text.fields import Fault, short_duration
 from caserver.server.providers.vault.permissions import Permission
 from caserver.server.providers.vault.pki_engine import DEFAULT_MAX_TTL, Mount, PKIEngine, Presence
-from caserver.server.state.settings.comparison import short_duration
 
 _OTHER_PATH = "set the path of a PKI engine, or a free path"
 _NAMESPACE_KEYS = {"RootPKIPath": "RootPKINamespace", "IntermediatePKIPath": "IntermediatePKINamespace"}

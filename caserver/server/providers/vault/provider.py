@@ -39,6 +39,7 @@ from caserver.pki.certificates import (
 )
 from caserver.pki.given_chain import GivenChain
 from caserver.pki.spiffe import signing_uri
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Backend, Health, Inspection, Prepared, SignedLeaf, SigningOrder, TrialResult
 from caserver.server.providers.vault import naming, permissions, tokens
 from caserver.server.providers.vault.cross_signing import cross_sign, make_root_csr, make_template
@@ -57,7 +58,6 @@ from caserver.server.providers.vault.root_checks import default_chain, expiry_wa
 from caserver.server.providers.vault.session import HEALTH_PATH, Sessions, VaultSession
 from caserver.server.providers.vault.settings import VaultConfiguration
 from caserver.server.providers.vault.trials import VaultTrials
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, RootID
 from caserver.server.state.views.lineage import lineage
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from caserver.common.text.fields import Fault, format_go_duration
+from caserver.common.text.fields import Fault, format_go_duration, short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.given_chain import GivenChain, chain_problems, in_order, is_root, read_chain, with_key
 from caserver.server.providers.vault.pki_engine import DEFAULT_MAX_TTL, Mount, PKIEngine
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.model import Effective
 
 _BACKDATED_MAX = 600  # seconds by which a generated root starts before its creation

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
-from caserver.server.state.settings.provider_settings import ProviderSettings
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.custody import Keeper
 
 _UNSAFE = re.compile(r"[^\x21-\x7e]")  # not allowed in an HTTP header or a URL

@@ -15,13 +15,12 @@ from math import inf
 import structlog
 
 from caserver.common.environment import Clock
-from caserver.common.text.fields import Fault
+from caserver.common.text.fields import Fault, short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.server.providers.ports import Problem
 from caserver.server.providers.vault.permissions import asks_for_policy, check_token
 from caserver.server.providers.vault.session import Lease, VaultSession
-from caserver.server.state.settings.comparison import short_duration
 
 _RENEW_AT = 1 / 3  # of the token's life, which leaves time for several attempts
 _AGENT_IS_LATE_AT = 1 / 12  # of that life; Vault Agent may wait until a tenth is left before it rewrites its file

@@ -11,4 +11,4 @@ from caserver.server.state.stored.value import Value
 class BaseCommand(Value, frozen=True, array_like=True, tag=True):
     """A command; its stored form begins with its name."""
 
-    level: ClassVar[int] = FIRST_LEVEL  # ``state.log.submit`` refuses the command in a cluster below this level
+    level: ClassVar[int] = FIRST_LEVEL  # ``replication.log.submit`` refuses the command in a cluster below this level

@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from caserver.common.text.fields import short_duration
 from caserver.errors import InvalidCSR, InvalidRequest, NotInitialized
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.chain import named
@@ -25,7 +26,6 @@ from caserver.pki.name_constraints import permits_name
 from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.spiffe import ServiceID
 from caserver.server.state.machine.claims import NO_GRANT, Owned, all_claims, grants_of
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import CAState, Effective
 from caserver.server.state.views.algorithms import Algorithms, leaf_key_type

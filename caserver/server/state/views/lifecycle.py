@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.server.raft.ports import Leadership
+from caserver.former import keep_names
 from caserver.server.state.machine.expiry import is_idle, kept_until, may_prune
 from caserver.server.state.machine.request_ids import last_forgettable
 from caserver.server.state.stored.model import (
@@ -22,7 +22,6 @@ from caserver.server.state.stored.model import (
     RESTORE_IDLE,
     CARoot,
     CAState,
-    Index,
     PendingCleanup,
     RootID,
 )
@@ -209,36 +208,4 @@ def renew_at(not_before: int, not_after: int, jitter: float, *, now: float, chai
     return max(wanted, now + RENEW_PAUSE_MIN)
 
 
-def applied_index(state: CAState, _leadership: Leadership) -> Index:
-    """Select the index that this server has applied."""
-    return state.index
-
-
-def roots_index(state: CAState, leadership: Leadership) -> Index:  # noqa: ARG001 -- one signature for all selectors
-    """Select the index that a blocking query on the roots waits for."""
-    return state.roots_index
-
-
-def epoch(state: CAState, leadership: Leadership) -> int:  # noqa: ARG001 -- one signature for all selectors
-    """Select the CA epoch. In a new one, all leaves are replaced."""
-    return state.ca_epoch
-
-
-def links(state: CAState, leadership: Leadership) -> tuple[tuple[str, bool], ...]:  # noqa: ARG001 -- as above
-    """Select the other servers, and whether this server is linked to each."""
-    return tuple(sorted(leadership.peers.items()))
-
-
-def urgent_facts(state: CAState, leadership: Leadership) -> tuple[object, ...]:
-    """Select what the status of the CA reports at once."""
-    return leadership.leader, state.roots_index, state.denied, state.revocation
-
-
-def status_facts(state: CAState, leadership: Leadership) -> tuple[object, ...]:
-    """Select what the status of the CA reports."""
-    return urgent_facts(state, leadership), state.leaves_index
-
-
-def leader_of(state: CAState, leadership: Leadership) -> str | None:  # noqa: ARG001 -- one signature for all selectors
-    """Select the leader's name."""
-    return leadership.leader
+keep_names(__name__)

@@ -7,6 +7,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.server.state.machine.claims import NO_GRANT, granted_services, grants_of
@@ -15,7 +16,6 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import barred_in, bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
 from caserver.server.state.machine.revocation import course_of, is_unfinished
-from caserver.server.state.settings.comparison import short_duration
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD

@@ -18,12 +18,12 @@ from caserver.common.environment import InlineWorkers, SystemClock, SystemEntrop
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LEAF_KEY_USAGE, describe, extension, uri_sans
 from caserver.pki.chain import check_external_leaf
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.device import Module
 from caserver.server.providers.pkcs11.factory import Pkcs11Factory
 from caserver.server.providers.ports import Backend, Prepared, Provider, SignedLeaf
 from caserver.server.state.machine.device_keys import new_key_name
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain

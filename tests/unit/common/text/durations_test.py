@@ -13,9 +13,9 @@ from caserver.errors import InvalidRequest
 from caserver.server.api.documents.acl import decode_token
 from caserver.server.api.documents.ca import DURATION, writable
 from caserver.server.api.options import parse
+from caserver.server.ca_settings.config_reader import SHARED_SETTINGS
+from caserver.server.ca_settings.configuration import parse_initial, parse_update
 from caserver.server.providers.registry import config_formats
-from caserver.server.state.settings.config_reader import SHARED_SETTINGS
-from caserver.server.state.settings.configuration import parse_initial, parse_update
 from tests.testkit.doubles.scripted import scripted_server
 
 HOURS = {setting.key: int(setting.default) // 3600 for setting in SHARED_SETTINGS if isinstance(setting.default, float)}

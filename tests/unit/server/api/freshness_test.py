@@ -15,8 +15,8 @@ from caserver.server.api.options import Options, parse
 from caserver.server.api.shared_waits import SharedWaits
 from caserver.server.operations.cluster import ReadAt, ReadIndex
 from caserver.server.raft.ports import Leadership
+from caserver.server.replication.selectors import roots_index
 from caserver.server.state.stored.model import CAState, Index
-from caserver.server.state.views.lifecycle import roots_index
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy, settle
 
 

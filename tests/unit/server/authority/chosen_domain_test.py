@@ -7,10 +7,10 @@ import pytest
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, load_certificate
 from caserver.server.acl.permissions import Caller
+from caserver.server.ca_settings.comparison import not_in_force
 from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import SignLeaves
 from caserver.server.providers.builtin.factory import initial_root_faults
-from caserver.server.state.settings.comparison import not_in_force
 from tests.testkit.builders.formats import open_stored, parse_initial
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.rigs.nodes import (

@@ -10,9 +10,9 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidConfig, NotInitialized, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ChangeConfiguration
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.commands import Initialize
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault

@@ -11,7 +11,7 @@ import caserver.server
 
 SERVER = Path(caserver.server.__file__).parent
 BELOW = ("raft/", "state/")  # the log itself
-COMMITTING = {"submit", "commit", "commit_once"}  # functions of ``state.log``
+COMMITTING = {"submit", "commit", "commit_once"}  # functions of ``replication.log``
 
 MAY_COMMIT = {
     "authority/writes.py": {"Attempt.submit", "Attempt.commit", "Attempt.commit_once"},
@@ -80,7 +80,7 @@ def places(matches, *, room=""):
 @cache
 def committing_names(module):
     imports = [each for each in ast.walk(module) if isinstance(each, ast.ImportFrom)]
-    of_log = [alias for each in imports if each.module == "caserver.server.state.log" for alias in each.names]
+    of_log = [alias for each in imports if each.module == "caserver.server.replication.log" for alias in each.names]
     return {alias.asname or alias.name for alias in of_log if alias.name in COMMITTING}
 
 
@@ -92,7 +92,7 @@ def commits(node, module):
     if isinstance(node, ast.ImportFrom):  # the whole module would hide the use of its functions
         return node.module == "caserver.server.state" and any(each.name == "log" for each in node.names)
     if isinstance(node, ast.Import):
-        return any(each.name == "caserver.server.state.log" for each in node.names)
+        return any(each.name == "caserver.server.replication.log" for each in node.names)
     return is_attribute(node, "propose") or (isinstance(node, ast.Name) and node.id in committing_names(module))
 
 

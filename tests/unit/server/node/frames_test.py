@@ -12,6 +12,7 @@ from caserver.health.facts import Condition, Fault
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.pki.post_quantum.trial import Trial, TrialLeaf
 from caserver.server.acl.permissions import Caller
+from caserver.server.ca_settings.comparison import SettingChange
 from caserver.server.holders.findings import FullFinding, Group
 from caserver.server.holders.pods import Pod, PodReceipt, Signer
 from caserver.server.holders.receipt import Receipt
@@ -22,7 +23,6 @@ from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed, Orders
 from caserver.server.operations.table import OPERATIONS
-from caserver.server.state.settings.comparison import SettingChange
 from caserver.server.state.stored.acl import ACLMode, Grant, Policy, ServiceIdentity, Token
 from caserver.server.state.stored.federation import Endpoint
 from caserver.server.state.stored.login import Claim

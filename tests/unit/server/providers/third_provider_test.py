@@ -9,6 +9,7 @@ from caserver.common.environment import InlineWorkers
 from caserver.errors import Conflict, InvalidConfig, ProviderRefused
 from caserver.pki.keys import public_key_der
 from caserver.server.acl.permissions import Caller
+from caserver.server.ca_settings.configuration import parse_initial
 from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
@@ -21,7 +22,6 @@ from caserver.server.operations.ca import (
 )
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.state.machine.codec import encode_state
-from caserver.server.state.settings.configuration import parse_initial
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.views.lifecycle import rotation_at
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle

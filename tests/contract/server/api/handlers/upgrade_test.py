@@ -11,7 +11,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.internode.releases import Release
 from caserver.server.node.to_leader import UNREADABLE_FOR
 from caserver.server.operations.acl import CreateToken, TokenFields
-from caserver.server.state.log import submit
+from caserver.server.replication.log import submit
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import decode_state
 from caserver.server.state.stored.commands import ExpireLeaves, RaiseLevel

@@ -12,9 +12,9 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Health, Provider, SignedLeaf
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import HOUR, Effective
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of, with_vault

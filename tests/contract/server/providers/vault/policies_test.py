@@ -13,8 +13,8 @@ import pytest
 from caserver.cli import main
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Prepared, Provider, SignedLeaf
-from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.manual import section
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of

@@ -10,10 +10,10 @@ import pytest
 
 from caserver.common.environment import SystemEntropy
 from caserver.server.acl.permissions import Caller
+from caserver.server.ca_settings.configuration import parse_initial
 from caserver.server.operations.ca import RenewIntermediate, SignLeaves
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
-from caserver.server.state.settings.configuration import parse_initial
 from tests.cluster.from_consul_test import successor
 from tests.contract.server.providers.vault.rotation_test import Leader
 from tests.testkit.doubles.fakes import FakeLog

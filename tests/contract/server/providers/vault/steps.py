@@ -8,8 +8,8 @@ import pytest
 
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Prepared, SignedLeaf
-from caserver.server.state.settings.configuration import CAConfiguration
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.programs.vault import VaultLab, listed, now, order

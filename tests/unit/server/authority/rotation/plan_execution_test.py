@@ -16,6 +16,8 @@ from msgspec.structs import replace
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
+from caserver.server.ca_settings.comparison import changes
+from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import (
     ChangeConfiguration,
     DistrustRoot,
@@ -31,8 +33,6 @@ from caserver.server.operations.ca import (
     UndoRotation,
 )
 from caserver.server.state.machine.expiry import may_prune
-from caserver.server.state.settings.comparison import changes
-from caserver.server.state.settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import RootID
 from tests.testkit.builders.formats import open_stored
 from tests.testkit.doubles.external import FakeVault

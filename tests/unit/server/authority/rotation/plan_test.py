@@ -12,13 +12,13 @@ from caserver.pki.certificates import describe
 from caserver.server.authority.rotation.bridge import CrossSign, Without, bridge
 from caserver.server.authority.rotation.intent import Intent
 from caserver.server.authority.rotation.plan import plan_change
+from caserver.server.ca_settings.configuration import CAConfiguration, seal
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.operations.ca import Effect, Plan
 from caserver.server.providers.ports import Inspection
 from caserver.server.providers.vault.settings import VaultConfiguration
-from caserver.server.state.settings.configuration import CAConfiguration, seal
 from caserver.server.state.stored.model import CARoot, CAState, Configuration, Effective, Index, RootID
 from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders.formats import parse_initial

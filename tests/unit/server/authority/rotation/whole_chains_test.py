@@ -31,7 +31,7 @@ from caserver.server.operations.ca import (
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.server.state.log import commit
+from caserver.server.replication.log import commit
 from caserver.server.state.stored.model import HOUR
 from caserver.server.state.views.lifecycle import listed_until, rotation_at
 from caserver.server.state.views.lineage import root_of

@@ -13,11 +13,11 @@ from msgspec import structs
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.common.text.text_files import decode
 from caserver.errors import InvalidConfig
+from caserver.server.ca_settings.comparison import not_in_force
+from caserver.server.ca_settings.configuration import CAConfiguration, same_meaning, seal
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultConfiguration, VaultLocal
-from caserver.server.state.settings.comparison import not_in_force
-from caserver.server.state.settings.configuration import CAConfiguration, same_meaning, seal
 from caserver.server.state.stored.model import HOUR
 from tests.testkit.builders import saved
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update

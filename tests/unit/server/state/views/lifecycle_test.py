@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from caserver.server.holders.reissue import renew_window
 from caserver.server.raft.ports import Leadership
+from caserver.server.replication.selectors import epoch, leader_of, roots_index
 from caserver.server.state.machine.expiry import kept_until, may_prune
 from caserver.server.state.stored.commands import AbortChange, BeginChange, EndCleanup, ExpireLeaves, PruneRoots
 from caserver.server.state.stored.model import (
@@ -18,19 +19,7 @@ from caserver.server.state.stored.model import (
     Index,
     RequestRecord,
 )
-from caserver.server.state.views.lifecycle import (
-    IDLE,
-    CleanUp,
-    Expire,
-    Prune,
-    due,
-    epoch,
-    leader_of,
-    next_due,
-    renew_at,
-    roots_index,
-    rotation_at,
-)
+from caserver.server.state.views.lifecycle import IDLE, CleanUp, Expire, Prune, due, next_due, renew_at, rotation_at
 from tests.testkit.builders.states import (
     DAY,
     NOW,

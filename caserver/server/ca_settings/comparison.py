@@ -7,18 +7,18 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from caserver.common.text.fields import REDACTED, Secret, fold, format_go_duration
+from caserver.common.text.fields import REDACTED, Secret, fold, short_duration
 from caserver.common.text.pem import meaning
 from caserver.pki.dns_names import template_of
 from caserver.pki.post_quantum.parameters import CLASSICAL
-from caserver.server.keys.private_keys import OperatorKey
-from caserver.server.state.settings.configuration import (
+from caserver.server.ca_settings.configuration import (
     DEFAULT_PROVIDER,
     INITIAL_DEFAULTS,
     OWN_ROOT_KEYS,
     CAConfiguration,
     same_meaning,
 )
+from caserver.server.keys.private_keys import OperatorKey
 
 # Key -> field of Effective.
 _DURATIONS = {
@@ -71,13 +71,6 @@ def not_in_force(file: CAConfiguration, stored: CAConfiguration) -> tuple[str, .
     return tuple(
         key for key, value in file.given.items() if fold(key) in differing and INITIAL_DEFAULTS.get(key) != value
     )
-
-
-def short_duration(seconds: float) -> str:
-    """Return a duration without its zeros: ``72h`` for ``72h0m0s``."""
-    text = format_go_duration(seconds)
-    text = text.removesuffix("0s") if text.endswith("m0s") else text
-    return text.removesuffix("0m") if text.endswith("h0m") else text
 
 
 def _values(configuration: CAConfiguration) -> dict[str, object]:

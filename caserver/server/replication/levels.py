@@ -8,9 +8,9 @@ from caserver.common.text.fields import fold
 from caserver.common.text.pem import blocks
 from caserver.errors import Conflict
 from caserver.pki.given_chain import refused_before_level_3
+from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import Leadership
-from caserver.server.state.settings.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL, GRANTS_LEVEL, MLDSA_LEVEL
 from caserver.server.state.stored.model import CAState
 

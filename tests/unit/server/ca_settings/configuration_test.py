@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import Corrupt, InvalidConfig
+from caserver.server.ca_settings.configuration import CAConfiguration, Update, same_meaning, seal
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.seals import ConfigurationSeals
-from caserver.server.state.settings.configuration import CAConfiguration, Update, same_meaning, seal
 from caserver.server.state.stored.model import HOUR, Effective
 from tests.testkit.builders.formats import open_stored, parse_initial, parse_update
 from tests.testkit.builders.opened_keys import stored_text

@@ -8,11 +8,7 @@ from msgspec.structs import replace
 
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport, Leadership
-from caserver.server.state.stored.acl import ACLState
-from caserver.server.state.stored.login import Host
-from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.sealed import Sealed
-from caserver.server.state.views.key_change import (
+from caserver.server.replication.key_change import (
     KeyHistory,
     change_fault,
     hosts_behind,
@@ -21,6 +17,10 @@ from caserver.server.state.views.key_change import (
     resealing_obstacle,
     steps_for_clients,
 )
+from caserver.server.state.stored.acl import ACLState
+from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.sealed import Sealed
 
 OLD, NEW = Keyring([b"o" * 32]), Keyring([b"n" * 32])
 A, B = OLD.key_ids[0], NEW.key_ids[0]

@@ -21,10 +21,10 @@ from caserver.common.text import pem, untrusted_json
 from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest, with_go_durations
 from caserver.errors import InvalidConfig
 from caserver.pki.spiffe import normalise_cluster_id
+from caserver.server.ca_settings.config_reader import SHARED_KEYS, ConfigReader, quoted
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.keys.seals import ConfigurationSeals
-from caserver.server.state.settings.config_reader import SHARED_KEYS, ConfigReader, quoted
-from caserver.server.state.settings.provider_settings import ProviderSettings
 from caserver.server.state.stored.custody import Custody, Keeper
 from caserver.server.state.stored.model import Effective, KeyName, StoredConfiguration
 from caserver.server.state.stored.sealed import Sealed

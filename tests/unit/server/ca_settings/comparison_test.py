@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 
-from caserver.server.state.settings.comparison import SettingChange, changes, short_duration
-from caserver.server.state.settings.configuration import CAConfiguration
+from caserver.common.text.fields import short_duration
+from caserver.server.ca_settings.comparison import SettingChange, changes
+from caserver.server.ca_settings.configuration import CAConfiguration
 from tests.testkit.builders.formats import parse_update
 
 VAULT: dict[str, object] = {

@@ -19,10 +19,10 @@ from caserver.server.raft.ports import (
     ServerChange,
 )
 from caserver.server.raft.status import RaftStatus
+from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Refused, Result
-from caserver.server.state.views.levels import require_level
 
 Selected = TypeVar("Selected")
 Item = TypeVar("Item")

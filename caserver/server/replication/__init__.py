@@ -1,0 +1,1 @@
+"""Joins the state with Raft."""
