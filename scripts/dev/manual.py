@@ -1,4 +1,4 @@
-"""Write the tables of settings, routes, metrics and codes into the manual, from their declarations in the code.
+"""Write the tables of the manual and the types of answers, from their declarations in the code.
 
 A page asks for a table with two comments, each on a line of its own. Everything between them is replaced:
 
@@ -25,6 +25,7 @@ from caserver.server.ca_settings.config_reader import SHARED_SETTINGS
 from caserver.server.config import known_keys as server
 from caserver.server.providers import known_keys as providers
 from caserver.server.providers.vault.settings import AUTH_KINDS, AuthKind, Holds
+from scripts.dev import answer_types
 
 DOCS = Path(__file__).resolve().parents[2] / "caserver" / "docs"
 PLACE = re.compile(
@@ -129,11 +130,15 @@ def _severity(code: Code) -> str:
 
 
 def main() -> None:
-    """Write the outdated pages, and print their names."""
+    """Write the outdated pages and types, and print their names."""
     argparse.ArgumentParser(prog="scripts/manual", description=(__doc__ or "").partition("\n")[0]).parse_args()
-    for page, text in outdated().items():
-        page.write_text(text)
-        print(f"wrote {page.relative_to(DOCS.parents[1])}")
+    for path, text in (answer_types.outdated() | outdated()).items():
+        if text is None:
+            path.unlink()
+            print(f"removed {path.relative_to(answer_types.ROOT)}")
+        else:
+            path.write_text(text)
+            print(f"wrote {path.relative_to(answer_types.ROOT)}")
 
 
 if __name__ == "__main__":

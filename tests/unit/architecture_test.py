@@ -82,6 +82,7 @@ ROOMS = {
         "environment",
         "key_types",
         "text",
+        "answers",
     ),
 }
 # Forbidden although they go downwards: (importer, imported).

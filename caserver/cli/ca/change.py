@@ -142,7 +142,7 @@ def _plan_rotation(parsed: Parsed, environ: Mapping[str, str]) -> int:
     api = API(parsed, environ)
     if code := _report(parsed, _send(parsed, environ, "rotate", api=api), _ROTATED, dry_run=True):
         return code
-    holders = {}
+    holders: Mapping[str, Any] = {}
     with suppress(CommandFailed):  # the plan also works with servers that know no holders
         holders = escaped(holders_of(api))
     require_presence(parsed, holders)

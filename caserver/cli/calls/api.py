@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, TypeVar
 
+from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.failover import NO_LEADER, Failover, OneServer
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.frame.style import is_released
@@ -16,6 +17,9 @@ from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
+
+AnswerT = TypeVar("AnswerT")
+BodyT = TypeVar("BodyT")
 
 API_FLAGS: tuple[Flag, ...] = (
     Flag("ca-file", "File with the CA certificates to verify the server with. Also CASERVER_CACERT.", kind=Kind.READ),
@@ -119,6 +123,31 @@ class API:
             return self.client.call(method, path, query=merged, body=body, into=into, idempotency_key=idempotency_key)
         except ClientError as exc:
             raise CallFailed(described(exc, failure), self) from exc
+
+    def send(
+        self,
+        failure: str,
+        route: Endpoint[object, BodyT],
+        *,
+        query: Mapping[str, str] | None = None,
+        body: BodyT | None = None,
+        idempotency_key: str = "",
+    ) -> Answer:
+        """Like ``ask``, but return the answer with its headers. ``route.decode`` returns its document."""
+        encoded = None if body is None else route.encode(body)
+        return self.call(failure, route.method, route.path, query=query, body=encoded, idempotency_key=idempotency_key)
+
+    def ask(
+        self,
+        failure: str,
+        route: Endpoint[AnswerT, BodyT],
+        *,
+        query: Mapping[str, str] | None = None,
+        body: BodyT | None = None,
+        idempotency_key: str = "",
+    ) -> AnswerT:
+        """Send the request of ``route`` and return the document of the answer. It fails like ``call``."""
+        return route.decode(self.send(failure, route, query=query, body=body, idempotency_key=idempotency_key))
 
     def get(self, failure: str, path: str, **query: str) -> Any:
         """Return the JSON answer to a GET request."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from caserver.cli.frame.flags import Flag, Parsed, Takes
 from caserver.cli.frame.style import is_released
 from caserver.cli.printers.colour import plain
-from caserver.cli.printers.output import emit, escaped, say, table
+from caserver.cli.printers.output import DocumentT, emit, escaped, say, table
 from caserver.cli.printers.results import show_data
 
 DETAILED = Flag("detailed", "Show all details, in several lines for each item.", Takes.NOTHING, is_released=False)
@@ -29,7 +29,9 @@ class Listing(NamedTuple):
     prose: Sequence[str] = ()  # headings of the columns that may be shortened; never a name that commands take
 
 
-def show_list(parsed: Parsed, document: Any, long: Callable[[Any], str], short: Callable[[Any], Listing]) -> None:
+def show_list(
+    parsed: Parsed, document: DocumentT, long: Callable[[DocumentT], str], short: Callable[[DocumentT], Listing]
+) -> None:
     """Print a document as JSON, in its ``long`` form, or with one line for each item."""
     if is_released() or parsed.text("format") == "json":
         return show_data(parsed, document, long)

@@ -9,7 +9,7 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO, TypeVar, cast
 
 from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.frame.style import is_released, respelled
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from email.message import Message
 
     from caserver.errors import InvalidConfig
+
+DocumentT = TypeVar("DocumentT")
 
 _BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed as several lines
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
@@ -68,7 +70,7 @@ def format_flag(*formats: str) -> Flag:
     return Flag("format", f"Output format. The default is {formats[0]}.", choices=formats)
 
 
-def show(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
+def show(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
     """Print a document: as JSON with ``-format=json``, otherwise as text."""
     if parsed.text("format") == "json":
         emit(as_json(document))
@@ -93,16 +95,20 @@ def listed_faults(heading: str, exc: InvalidConfig) -> str:
     return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())
 
 
-def escaped(document: Any) -> Any:
+def escaped(document: DocumentT) -> DocumentT:
     """Return a text or JSON document with each value in one printable line, so that no value can forge a row."""
+    return cast("DocumentT", _escaped(document))
+
+
+def _escaped(document: object) -> object:
     if isinstance(document, dict):
-        return {key: value if key in _BLOCKS else escaped(value) for key, value in document.items()}
+        return {key: value if key in _BLOCKS else _escaped(value) for key, value in document.items()}
     if isinstance(document, list):
-        return [escaped(each) for each in document]
+        return [_escaped(each) for each in document]
     return printable(document) if isinstance(document, str) else document
 
 
-def as_json(document: Any, indent: str = "    ") -> str:
+def as_json(document: object, indent: str = "    ") -> str:
     """Return indented JSON."""
     return printable_lines(json.dumps(document, indent=indent, ensure_ascii=False)) + "\n"
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.frame.style import is_released
-from caserver.cli.printers.output import as_json, complain, emit, escaped, say
+from caserver.cli.printers.output import DocumentT, as_json, complain, emit, escaped, say
 
 HERE, ADMIN_SHELL = "this machine", "admin shell"
 # The flag of the commands that set up a machine.
@@ -19,7 +18,7 @@ SETUP_FORMAT = Flag(
 )
 
 
-def show_data(parsed: Parsed, document: Any, as_text: Callable[[Any], str]) -> None:
+def show_data(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
     """Like ``output.show``, for a document with text from users: commands in that text keep their spelling."""
     if parsed.text("format") == "json":
         return emit(as_json(document))
@@ -32,7 +31,7 @@ def narrate(parsed: Parsed, text: str) -> None:
     (complain if parsed.text("format") == "json" else say)(text)
 
 
-def conclude(parsed: Parsed, document: Any) -> None:
+def conclude(parsed: Parsed, document: object) -> None:
     """Print the result if the user has asked for JSON. The text was printed step by step, with ``narrate``."""
     if parsed.text("format") == "json":
         emit(as_json(document))

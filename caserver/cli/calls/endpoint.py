@@ -1,0 +1,34 @@
+"""A method and a path of the HTTP API, with the types of its answer and its body. ``routes.py`` lists them all."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+from typing import Generic, Self, TypeVar
+from urllib.parse import quote
+
+from caserver.client import Answer
+
+AnswerT_co = TypeVar("AnswerT_co", covariant=True)
+BodyT_contra = TypeVar("BodyT_contra", contravariant=True)
+
+
+@dataclass(frozen=True)
+class Endpoint(Generic[AnswerT_co, BodyT_contra]):
+    """One request of the API. The type of the body is ``Never`` if the request takes no JSON."""
+
+    method: str
+    path: str
+
+    def of(self, name: str) -> Self:
+        """Return the endpoint of one item, for a path that ends with a name or an ID."""
+        return replace(self, path=self.path + quote(name, safe="", errors="surrogateescape"))
+
+    def encode(self, body: BodyT_contra) -> bytes:
+        """Return the bytes of a request's body."""
+        return json.dumps(body).encode()
+
+    def decode(self, answer: Answer) -> AnswerT_co:
+        """Return the document in an answer; ClientError if it is not JSON. Its members are not checked."""
+        document: AnswerT_co = answer.json()
+        return document

@@ -1,0 +1,88 @@
+"""Types of the documents in ``holders``. ``scripts/manual`` writes this file; do not edit it."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+
+class Blockers(TypedDict):
+    """The holders at which a revocation stops until an operator acts."""
+
+    Total: int
+    Vanished: int
+    Named: list[Straggler]
+    Skippable: int
+    Unknown: str
+    Unsure: int
+
+
+class HolderGroup(TypedDict):
+    """Some holders; one for each service."""
+
+    Total: int
+    Vanished: int
+    Named: list[Straggler]
+
+
+class Holders(TypedDict):
+    """The holders, by whether they have the active root and a leaf under it in effect, and no withdrawn root."""
+
+    Confirmed: int
+    Written: int
+    Unable: int
+    UnablePartners: list[str]
+    HoldersBehind: int
+    Moving: int
+    Failing: int
+    AtRisk: int
+    Holders: list[Straggler]
+    Unattended: list[str]
+    Unknown: str
+    ReissueSeconds: int
+    DueSeconds: int
+    Revocation: RevocationWaits | None
+    Blockers: Blockers
+    Away: HolderGroup
+    Unverified: HolderGroup
+    CutOff: HolderGroup
+    Verified: int
+    Gone: int
+    Awaited: int
+    AwaitedAway: int
+
+
+class RevocationWaits(TypedDict):
+    """What the revocation of a host would wait for now, apart from the time in which programs load their files."""
+
+    Leaves: int
+    ReissueSeconds: int
+    FirstStepSeconds: int
+    WaitsFor: str
+    IsConfirmed: bool
+    PartnerSeconds: int
+    FilePartners: list[str]
+    BetterLimit: int
+
+
+class Straggler(TypedDict):
+    """A holder that lacks the present roots or a leaf under them, or that reports a failure."""
+
+    Service: str
+    Holder: str
+    Reason: str
+    Problem: str
+    Remedy: str
+    IsFailing: bool
+    IsBehind: bool
+    LastContact: str | None
+    DueAt: str | None
+    HostID: str
+    Risk: str
+    BreaksAt: str | None
+    IsAtRisk: bool
+    Presence: str
+    AwaySince: str | None
+    LastFailure: str
+    IsSkippable: bool
+    IsSkipped: bool
+    IsVanished: bool

@@ -1,0 +1,130 @@
+"""Types of the documents in ``hosts``. ``scripts/manual`` writes this file; do not edit it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NotRequired, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import holders
+
+
+class BarAnswer(TypedDict):
+    """Machine or subject whose JWTs are refused."""
+
+    ID: str
+    Name: str
+    Principal: PrincipalAnswer
+    BarTime: str
+    ReadmitTime: NotRequired[str]
+
+
+class BarRequest(TypedDict):
+    """Bars a machine that is no host, or a subject."""
+
+    AuthMethod: NotRequired[str]
+    Value: NotRequired[str]
+
+
+class HostAnswer(TypedDict):
+    """Host that gets tokens for its services."""
+
+    ID: str
+    Name: NotRequired[str]
+    JoinToken: NotRequired[str]
+    Join: NotRequired[str]
+    ServerNames: NotRequired[list[str]]
+    Description: str
+    Services: list[str]
+    DNSNames: NotRequired[list[str]]
+    IPAddresses: NotRequired[list[str]]
+    Joined: bool
+    ExpirationTime: NotRequired[str]
+    CreateTime: str
+    LastProofTime: NotRequired[str]
+    Uses: NotRequired[int]
+    JoinedWith: NotRequired[str]
+    Principal: NotRequired[PrincipalAnswer]
+    KeptUntil: NotRequired[str]
+    Machines: NotRequired[list[Machine]]
+    CreateIndex: int
+    ModifyIndex: int
+    Warnings: NotRequired[list[str]]
+    LastContact: NotRequired[str]
+    Presence: NotRequired[str]
+    AwaySince: NotRequired[str]
+    LacksLeaf: NotRequired[bool]
+    Ephemeral: NotRequired[bool]
+    Problems: NotRequired[list[holders.Straggler]]
+    Unverified: NotRequired[list[str]]
+    Confirmed: NotRequired[list[str]]
+    Written: NotRequired[list[str]]
+
+
+class HostChange(TypedDict):
+    """Changes a host or a join token; absent members stay."""
+
+    Services: NotRequired[Sequence[str] | None]
+    Name: NotRequired[str | None]
+    Description: NotRequired[str | None]
+    DNSNames: NotRequired[Sequence[str] | None]
+    IPAddresses: NotRequired[Sequence[str] | None]
+    Shared: NotRequired[bool]
+
+
+class HostsStatus(TypedDict):
+    """Numbers of hosts, and the first of them: failing ones, those at risk, with a shared key, away, then by name."""
+
+    Time: str
+    Joined: int
+    JoinTokens: int
+    Shared: int
+    Silent: int
+    MissingSinceRestore: int
+    Doubt: str
+    Failing: int
+    Away: int
+    Vanished: int
+    Gone: int
+    Unknown: int
+    Matched: int
+    Hosts: list[HostAnswer]
+
+
+class JoinTokenRequest(TypedDict):
+    """Creates a join token."""
+
+    Services: NotRequired[Sequence[str]]
+    Description: NotRequired[str]
+    TTL: NotRequired[str | float]
+    HostName: NotRequired[str]
+    Uses: NotRequired[int]
+    DNSNames: NotRequired[Sequence[str] | None]
+    IPAddresses: NotRequired[Sequence[str] | None]
+    Shared: NotRequired[bool]
+
+
+class Machine(TypedDict):
+    """Machine that uses the key of a host."""
+
+    Address: str
+    Label: str
+    Release: str
+    LastProofTime: str
+
+
+class MachineStringAnswer(TypedDict):
+    """Machine string of an auth method, with the addresses and the CAs of the servers. It has no secret."""
+
+    AuthMethod: str
+    Join: str
+    ServerNames: list[str]
+    Warnings: list[str]
+
+
+class PrincipalAnswer(TypedDict):
+    """Machine or subject, as the JWTs of its platform name it."""
+
+    Issuer: str
+    Claim: str
+    Value: str

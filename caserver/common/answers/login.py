@@ -1,0 +1,92 @@
+"""Types of the documents in ``login``. ``scripts/manual`` writes this file; do not edit it."""
+
+from __future__ import annotations
+
+from typing import Literal, NotRequired, TypedDict
+
+
+class AuthMethodAnswer(TypedDict):
+    """Auth method."""
+
+    MaxTokenTTL: NotRequired[str]
+    Name: str
+    Type: Literal["jwt"]
+    DisplayName: NotRequired[str]
+    Description: NotRequired[str]
+    TokenLocality: NotRequired[str]
+    Config: NotRequired[JWTConfig]
+    CreateIndex: int
+    ModifyIndex: int
+    Warnings: NotRequired[list[str]]
+
+
+class AuthMethodChange(TypedDict):
+    """Creates or replaces an auth method."""
+
+    Name: NotRequired[str]
+    Type: NotRequired[str]
+    DisplayName: NotRequired[str]
+    Description: NotRequired[str]
+    MaxTokenTTL: NotRequired[str | float]
+    TokenLocality: NotRequired[str]
+    Config: NotRequired[JWTConfig]
+
+
+class BindingRuleAnswer(TypedDict):
+    """Binding rule."""
+
+    ID: str
+    Description: str
+    AuthMethod: str
+    Selector: str
+    BindType: Literal["service"]
+    BindName: str
+    CreateIndex: int
+    ModifyIndex: int
+    Warnings: NotRequired[list[str]]
+
+
+class BindingRuleChange(TypedDict):
+    """Creates or replaces a binding rule."""
+
+    ID: NotRequired[str]
+    Description: NotRequired[str]
+    AuthMethod: NotRequired[str]
+    Selector: NotRequired[str]
+    BindType: NotRequired[str]
+    BindName: NotRequired[str]
+
+
+class JWTConfig(TypedDict):
+    """Configuration of an auth method: conditions for its JWTs, and names for their claims."""
+
+    BoundAudiences: NotRequired[list[str]]
+    BoundIssuer: NotRequired[str]
+    ClaimMappings: NotRequired[dict[str, str]]
+    ClockSkewLeeway: NotRequired[int]
+    ExpirationLeeway: NotRequired[int]
+    JWKS: NotRequired[dict[str, object]]
+    JWKSCACert: NotRequired[str]
+    JWKSURL: NotRequired[str]
+    JWTSupportedAlgs: NotRequired[list[str]]
+    JWTValidationPubKeys: NotRequired[list[str]]
+    ListClaimMappings: NotRequired[dict[str, str]]
+    NotBeforeLeeway: NotRequired[int]
+    MachineClaim: NotRequired[str]
+
+
+class JoinRequest(TypedDict):
+    """Exchanges the proof of a host for a token."""
+
+    Proof: NotRequired[str]
+    JoinToken: NotRequired[str]
+    AuthMethod: NotRequired[str]
+    BearerToken: NotRequired[str]
+
+
+class LoginRequest(TypedDict):
+    """Exchanges a JWT for a token."""
+
+    AuthMethod: NotRequired[str]
+    BearerToken: NotRequired[str]
+    Meta: NotRequired[dict[str, str]]

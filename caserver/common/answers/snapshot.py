@@ -1,0 +1,21 @@
+"""Types of the documents in ``snapshot``. ``scripts/manual`` writes this file; do not edit it."""
+
+from __future__ import annotations
+
+from typing import Literal, TypedDict
+
+
+class RestoreChange(TypedDict):
+    """Effect of a restore on one object."""
+
+    Kind: Literal["auth method", "binding rule", "grant", "host", "join token", "partner", "policy", "root", "token"]
+    ID: str
+    Description: str
+    Effect: Literal["becomes active", "changes", "returns", "stays away", "vanishes"]
+
+
+class RestoreReport(TypedDict):
+    """Effects of a restore."""
+
+    Changes: list[RestoreChange]
+    Warnings: list[str]

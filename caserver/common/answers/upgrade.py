@@ -1,0 +1,23 @@
+"""Types of the documents in ``upgrade``. ``scripts/manual`` writes this file; do not edit it."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+
+class ServerRelease(TypedDict):
+    """Release of one server."""
+
+    Name: str
+    Release: str
+    MaxLevel: int
+    Problem: str
+
+
+class UpgradeStatus(TypedDict):
+    """Cluster level and releases."""
+
+    Level: int
+    MaxLevel: int
+    Hint: str
+    Servers: list[ServerRelease]
