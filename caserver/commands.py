@@ -31,16 +31,26 @@ class Row(NamedTuple):
     module: str  # below ``caserver.cli``; its ``COMMANDS`` has a command with this name
     is_listing: bool = False  # the name is a noun that lists or shows, so it also takes `list` or `show`
     needs: System = System.ANY  # tests/e2e/other_systems_test.py tries each command
+    frozen: str = ""  # below ``caserver.cli.released``; its ``COMMANDS`` come first for the released spelling
 
 
-def _kept(module: str, *names: str, needs: System = System.ANY) -> list[Row]:
-    return [Row(name, name, module, needs=needs) for name in names]
+def _kept(module: str, *names: str, needs: System = System.ANY, frozen: str = "") -> list[Row]:
+    return [Row(name, name, module, needs=needs, frozen=frozen) for name in names]
 
 
-def _family(noun: str, released: str, module: str, verbs: str, needs: System = System.ANY) -> list[Row]:
+def _family(
+    noun: str, released: str, module: str, verbs: str, needs: System = System.ANY, frozen: str = ""
+) -> list[Row]:
     """Return commands whose last word has stayed. The noun alone lists or shows."""
     return [
-        Row(noun if verb in _LISTING else f"{noun} {verb}", f"{released} {verb}", module, verb in _LISTING, needs)
+        Row(
+            noun if verb in _LISTING else f"{noun} {verb}",
+            f"{released} {verb}",
+            module,
+            verb in _LISTING,
+            needs,
+            frozen,
+        )
         for verb in verbs.split()
     ]
 

@@ -19,7 +19,9 @@ from caserver.cli.frame.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.cli.manual import overview
 from caserver.cli.printers.causes import for_people
 from caserver.cli.printers.output import complain, listed_faults, say
+from caserver.cli.printers.printer import Printer, printing_with
 from caserver.cli.printers.streams import OutputFailed, flush
+from caserver.cli.released.printer import FrozenPrinter, KeptNamePrinter
 from caserver.client import ClientError
 from caserver.commands import System
 from caserver.common.systems import WrongSystem, require
@@ -55,7 +57,10 @@ def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
     spelling, arguments = ("version", ()) if words and words[0] in ("-v", "-version", "--version") else find(words)
     if spelling:
         row = ROW_OF[spelling]
-        with styled(environ, uses_names=spelling == row.name, is_released=spelling == row.released):
+        with (
+            styled(environ, uses_names=spelling == row.name, is_released=spelling == row.released),
+            printing_with(_printer_for(spelling, environ)),
+        ):
             return _run_command(VERBS[spelling], arguments, environ)
     group, rest = overview.group_of(words)
     if rest and rest[0] in ("-h", "-help", "--help", "help"):
@@ -63,6 +68,13 @@ def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
         return 0
     complain(overview.suggestion(group, "".join(rest[:1])) or overview.group_help(group))
     return EXIT_FAILED if group else EXIT_NO_COMMAND
+
+
+def _printer_for(spelling: str, environ: Mapping[str, str]) -> Printer:
+    row = ROW_OF[spelling]
+    if spelling != row.released:
+        return Printer(environ)
+    return KeptNamePrinter(environ, row.name) if spelling == row.name else FrozenPrinter(environ, row.name)
 
 
 def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[str, str]) -> int:

@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
 from caserver.cli.calls.endpoint import Endpoint
-from caserver.cli.calls.failover import NO_LEADER, Failover, OneServer
-from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.calls.failover import Failover, OneServer
+from caserver.cli.frame.failures import ActionFailed, Phrase, worded
+from caserver.cli.frame.flags import Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.frame.style import is_released
-from caserver.cli.printers.causes import for_people
 from caserver.cli.printers.output import complain, warn
+from caserver.cli.printers.references import resolved
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
 from caserver.common.text.fields import Secret
@@ -58,11 +59,13 @@ def api_flags(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
     return (*options(*flags), ("API options (each variable also works with CONSUL_ in place of CASERVER_)", API_FLAGS))
 
 
-class CallFailed(CommandFailed):
+class CallFailed(ActionFailed):
     """A request has failed. A further request with ``api`` goes to the server that has answered last."""
 
-    def __init__(self, message: str, api: API) -> None:
-        super().__init__(message)
+    cause: ClientError
+
+    def __init__(self, action: Phrase | str, cause: ClientError, api: API) -> None:
+        super().__init__(action, cause)
         self.api = api
 
 
@@ -108,7 +111,7 @@ class API:
 
     def call(
         self,
-        failure: str,
+        failure: Phrase | str,
         method: str,
         path: str,
         *,
@@ -122,11 +125,11 @@ class API:
         try:
             return self.client.call(method, path, query=merged, body=body, into=into, idempotency_key=idempotency_key)
         except ClientError as exc:
-            raise CallFailed(described(exc, failure), self) from exc
+            raise CallFailed(failure, exc, self) from exc
 
     def send(
         self,
-        failure: str,
+        failure: Phrase | str,
         route: Endpoint[object, BodyT],
         *,
         query: Mapping[str, str] | None = None,
@@ -139,7 +142,7 @@ class API:
 
     def ask(
         self,
-        failure: str,
+        failure: Phrase | str,
         route: Endpoint[AnswerT, BodyT],
         *,
         query: Mapping[str, str] | None = None,
@@ -149,16 +152,14 @@ class API:
         """Send the request of ``route`` and return the document of the answer. It fails like ``call``."""
         return route.decode(self.send(failure, route, query=query, body=body, idempotency_key=idempotency_key))
 
-    def get(self, failure: str, path: str, **query: str) -> Any:
+    def get(self, failure: Phrase | str, path: str, **query: str) -> Any:
         """Return the JSON answer to a GET request."""
         return self.call(failure, "GET", path, query=query).json()
 
 
-def described(exc: ClientError, failure: str = "") -> str:
+def described(exc: ClientError, failure: Phrase | str = "") -> str:
     """Return the message of a failed call, with its remedy on a second line."""
-    text = f"{failure}: {exc}" if failure else str(exc)
-    remedy = exc.remedy or ("find out why: caserver connect ca doctor" if f"({NO_LEADER})" in str(exc) else "")
-    return for_people(text + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else ""))
+    return resolved(worded(exc, failure))
 
 
 def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSettings:

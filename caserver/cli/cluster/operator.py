@@ -10,7 +10,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from caserver.cli.calls.api import API, CallFailed, api_flags, described
+from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.files.out_files import output_file
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
 from caserver.cli.frame.style import is_released
@@ -157,7 +157,7 @@ def _failed(api: API, failure: str, exc: ClientError) -> CommandFailed:
     ):
         steps = "Upgrade every server, then run `caserver operator upgrade finish`"
         return CommandFailed(f"{failure}: the release of this server is older than 0.2.0\n{steps}")
-    return CallFailed(described(exc, failure), api)
+    return CallFailed(failure, exc, api)
 
 
 def _remove_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:

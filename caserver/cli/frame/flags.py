@@ -9,7 +9,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
+from caserver.cli.frame.failures import CommandFailed as CommandFailed  # noqa: PLC0414
+from caserver.cli.frame.failures import UsageError as UsageError  # noqa: PLC0414
 from caserver.cli.frame.style import is_released
+from caserver.cli.printers.references import resolved
 from caserver.common.text import values
 from caserver.common.text.fields import DURATION_REMEDY, go_duration
 from caserver.common.text.quoting import printable
@@ -91,14 +94,6 @@ class Flag:
 
 
 DRY_RUN = Flag("dry-run", "Only show what would happen.", takes=Takes.NOTHING)
-
-
-class UsageError(Exception):
-    """The command line is wrong. The message is printed with the usage of the command."""
-
-
-class CommandFailed(Exception):
-    """The command failed. The message is printed as it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +190,7 @@ class Command:
     @property
     def summary(self) -> str:
         """The first sentence of the description, without its period."""
-        return self.description.partition("\n")[0].partition(". ")[0].removesuffix(".")
+        return resolved(self.description).partition("\n")[0].partition(". ")[0].removesuffix(".")
 
     def spelled(self, released: str) -> Command:
         """Return the same command under its released spelling."""
@@ -250,7 +245,7 @@ class Command:
         for title, group in self.flags:
             parts.append(title)
             parts.extend(_flag_help(flag) for flag in group)
-        return "\n\n".join(parts) + "\n"
+        return resolved("\n\n".join(parts)) + "\n"
 
 
 def options(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
@@ -376,5 +371,5 @@ def _wrapped(text: str, *, margin: str = "") -> str:
 
     return "\n\n".join(
         textwrap.fill(each, _WIDTH, initial_indent=margin, subsequent_indent=margin, break_on_hyphens=False)
-        for each in text.split("\n\n")
+        for each in resolved(text).split("\n\n")
     )

@@ -19,8 +19,10 @@ class _Verbs(Mapping[str, Command]):
 
     def __getitem__(self, spelling: str) -> Command:
         row = ROW_OF[spelling]
-        commands: Sequence[Command] = import_module(f"caserver.cli.{row.module}").COMMANDS
-        (command,) = (each for each in commands if each.words == row.name)
+        commands = _commands_in(row.module)
+        if spelling == row.released and row.frozen:
+            commands |= _commands_in(f"released.{row.frozen}")
+        command = commands[row.name]
         return command if spelling == row.name else command.spelled(spelling)
 
     def __iter__(self) -> Iterator[str]:
@@ -28,6 +30,10 @@ class _Verbs(Mapping[str, Command]):
 
     def __len__(self) -> int:
         return len(ROW_OF)
+
+
+def _commands_in(module: str) -> dict[str, Command]:
+    return {command.words: command for command in import_module(f"caserver.cli.{module}").COMMANDS}
 
 
 VERBS: Mapping[str, Command] = _Verbs()

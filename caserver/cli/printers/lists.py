@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
+from functools import partial
 from typing import NamedTuple
 
 from caserver.cli.frame.flags import Flag, Parsed, Takes
-from caserver.cli.frame.style import is_released
 from caserver.cli.printers.colour import plain
 from caserver.cli.printers.output import DocumentT, emit, escaped, say, table
+from caserver.cli.printers.printer import printer
+from caserver.cli.printers.references import resolved
 from caserver.cli.printers.results import show_data
 
 DETAILED = Flag("detailed", "Show all details, in several lines for each item.", Takes.NOTHING, is_released=False)
@@ -33,11 +35,16 @@ def show_list(
     parsed: Parsed, document: DocumentT, long: Callable[[DocumentT], str], short: Callable[[DocumentT], Listing]
 ) -> None:
     """Print a document as JSON, in its ``long`` form, or with one line for each item."""
-    if is_released() or parsed.text("format") == "json":
-        return show_data(parsed, document, long)
-    listing = short(escaped(document))
+    in_full = partial(show_data, parsed, document, long)
+    if parsed.text("format") == "json":
+        in_full()
+    else:
+        printer().show_list(in_full, lambda: _show_lines(parsed, short(escaped(document)), in_full))
+
+
+def _show_lines(parsed: Parsed, listing: Listing, in_full: Callable[[], None]) -> None:
     if listing.rows and (parsed.switch(DETAILED.name) or parsed.switch("meta")):
-        return show_data(parsed, document, long)
+        return in_full()
     if listing.rows:
         emit(table(_fitted(listing)))
     else:
@@ -47,7 +54,7 @@ def show_list(
 
 def _fitted(listing: Listing) -> list[Sequence[str]]:
     """Return the heading and the rows, with the widest columns of prose shortened until the lines fit."""
-    rows = [listing.headings, *([cell or "-" for cell in row] for row in listing.rows)]
+    rows = [listing.headings, *([resolved(cell) or "-" for cell in row] for row in listing.rows)]
     widths = [max(len(plain(cell)) for cell in column) for column in zip(*rows, strict=True)]
     prose = [listing.headings.index(each) for each in listing.prose]
     while prose and sum(widths) + 2 * (len(widths) - 1) > _WIDTH:

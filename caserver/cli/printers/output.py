@@ -15,6 +15,7 @@ from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.frame.style import is_released, respelled
 from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.printers.progress import write_above
+from caserver.cli.printers.references import resolved, translated
 from caserver.cli.printers.streams import flush
 from caserver.common.text.quoting import printable, printable_lines
 
@@ -51,7 +52,7 @@ def complain(text: str) -> None:
 
 
 def _write(text: str, stream: TextIO) -> None:
-    write_above(rendered(printable_lines(text.removesuffix("\n") + "\n"), stream), stream)
+    write_above(rendered(printable_lines(resolved(text, stream).removesuffix("\n") + "\n"), stream), stream)
 
 
 def warning(text: str) -> str:
@@ -85,7 +86,7 @@ def with_short_remedies(document: Any) -> Any:
     if not isinstance(document, dict):
         return document
     return {
-        key: respelled(value, sys.stdout) if key in ("Remedy", "Action") else with_short_remedies(value)
+        key: translated(value) if key in ("Remedy", "Action") else with_short_remedies(value)
         for key, value in document.items()
     }
 
@@ -110,12 +111,12 @@ def _escaped(document: object) -> object:
 
 def as_json(document: object, indent: str = "    ") -> str:
     """Return indented JSON."""
-    return printable_lines(json.dumps(document, indent=indent, ensure_ascii=False)) + "\n"
+    return printable_lines(resolved(json.dumps(document, indent=indent, ensure_ascii=False))) + "\n"
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Return rows with aligned columns, two spaces apart, as Consul prints them."""
-    rows = [[printable(cell) for cell in row] for row in rows]
+    rows = [[printable(resolved(cell)) for cell in row] for row in rows]
     widths = [max(len(plain(row[column])) for row in rows) for column in range(len(rows[0]))]
     lines = ("  ".join(padded(cell, width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"

@@ -10,6 +10,7 @@ from typing import TextIO
 
 from caserver.cli.frame.style import is_interactive, respelled
 from caserver.cli.printers.colour import rendered
+from caserver.cli.printers.references import resolved
 from caserver.cli.printers.streams import write
 from caserver.common.text.quoting import printable
 
@@ -69,7 +70,7 @@ def size_of(stream: TextIO) -> os.terminal_size:
 
 
 def _shown(line: str, stream: TextIO) -> str:
-    return rendered(printable(respelled(line, stream)), stream)
+    return rendered(printable(resolved(respelled(line, stream), stream)), stream)
 
 
 def write_above(text: str, stream: TextIO) -> None:

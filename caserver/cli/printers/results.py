@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from caserver.cli.frame.flags import Flag, Parsed
-from caserver.cli.frame.style import is_released
 from caserver.cli.printers.output import DocumentT, as_json, complain, emit, escaped, say
+from caserver.cli.printers.printer import printer
 
 HERE, ADMIN_SHELL = "this machine", "admin shell"
 # The flag of the commands that set up a machine.
@@ -23,7 +23,7 @@ def show_data(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT]
     if parsed.text("format") == "json":
         return emit(as_json(document))
     text = as_text(escaped(document))
-    return emit(text if is_released() else text.rstrip("\n"))
+    return emit(printer().data(text))
 
 
 def narrate(parsed: Parsed, text: str) -> None:

@@ -1,0 +1,7 @@
+"""The frozen output of the released spellings. Scripts parse it, so it never changes.
+
+Only the dispatcher loads these modules. A module with ``COMMANDS`` is named in the rows of ``caserver.commands``.
+
+printer   what all released spellings share: errors as Consul and Go word them, long lists, no colour
+phrases   the released wording of each action and usage error
+"""
