@@ -6,6 +6,68 @@ codes. Between servers an error travels as ``kind`` and ``detail``; ``from_kind`
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import Self
+
+
+class ErrorCode(StrEnum):
+    """The stable name of an error. A row has the name, its meaning, and the values that always come with it."""
+
+    meaning: str
+    required: tuple[str, ...]
+
+    def __new__(cls, value: str, meaning: str = "", *required: str) -> Self:
+        """Make a member from its row."""
+        member = str.__new__(cls, value)
+        member._value_ = value
+        member.meaning = meaning
+        member.required = required
+        return member
+
+    INVALID_REQUEST = "InvalidRequest", "The request is wrong; repeating it cannot help."
+    INVALID_QUERY = "InvalidQuery", "A query option or a header is invalid."
+    INVALID_CSR = "InvalidCSR", "The CSR is malformed, or asks for another identity."
+    INVALID_CONFIG = "InvalidConfig", "The configuration is invalid."
+    INVALID_ARCHIVE = "InvalidArchive", "This cluster cannot restore the file."
+    WRONG_RESET_INDEX = "WrongResetIndex", "The file that allows another bootstrap has a wrong index.", "reset_index"
+    TOO_LARGE = "TooLarge", "The request is too large."
+    REQUEST_TIMEOUT = "RequestTimeout", "The request has arrived too slowly."
+    MISDIRECTED = "Misdirected", "The host name does not belong to this server."
+    UNKNOWN_ROUTE = "UnknownRoute", "This server does not have the path."
+    METHOD_NOT_ALLOWED = "MethodNotAllowed", "The path does not have the method."
+    NOT_FOUND = "NotFound", "The object does not exist."
+    UNKNOWN_TOKEN = "UnknownToken", "The caller's token, or the token or policy that it asks for, does not exist."
+    TOKEN_REQUIRED = "TokenRequired", "No token was sent, and the anonymous token lacks a permission.", "permission"
+    MISSING_PERMISSION = "MissingPermission", "The token lacks a permission.", "accessor", "permission"
+    LOGIN_REFUSED = "LoginRefused", "The login or the join was refused."
+    UNTIMELY_PROOF = "UntimelyProof", "The proof of a host needs another time, in epoch seconds.", "next_proof"
+    BOOTSTRAP_DONE = "BootstrapDone", "The first management token was already created.", "reset_index"
+    PERMISSION_DENIED = "PermissionDenied", "Access was refused for another reason."
+    ACL_DISABLED = "ACLDisabled", "ACLs are disabled."
+    CONNECT_DISABLED = "ConnectDisabled", "This cluster has no CA."
+    RATE_LIMITED = "RateLimited", "There are too many requests or connections."
+    CONFLICT = "Conflict", "The present state does not allow the change."
+    NO_LEADER = "NoLeader", "No leader was found in time."
+    NOT_INITIALIZED = "NotInitialized", "The CA has no active root yet."
+    NOT_COMMITTED = "NotCommitted", "The change was not made, and never will be."
+    OUTCOME_UNKNOWN = "OutcomeUnknown", "The change may have been made; read before you repeat it."
+    PROVIDER_UNAVAILABLE = "ProviderUnavailable", "The provider did not answer, is sealed, or failed."
+    PROVIDER_REFUSED = "ProviderRefused", "The provider refused the request."
+    UNHEALTHY = "Unhealthy", "A check of health has failed; the body is its document."
+    UNAVAILABLE = "Unavailable", "The operation is not possible now; a retry may help."
+    RELOAD_FAILED = "ReloadFailed", "The new settings have faults; the server keeps the old ones."
+    OTHER = "Other", "Any other failure, such as an internal error."
+
+
+def known_code(name: str, values: Mapping[str, str]) -> ErrorCode | None:
+    """Return a code that was received; None if it belongs to a later release, or if one of its values is missing."""
+    try:
+        code = ErrorCode(name)
+    except ValueError:
+        return None
+    return code if all(required in values for required in code.required) else None
+
 
 class CaserverError(Exception):
     """A failure that is reported to the caller; ``detail`` is the text."""

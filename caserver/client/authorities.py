@@ -23,6 +23,7 @@ from caserver.client.client import (
     NotConnected,
     UnexpectedResponse,
 )
+from caserver.client.failures import ConnectionCode
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.common.net.proxy import Proxy
 from caserver.common.text.pem import certificates
@@ -66,13 +67,15 @@ class Authorities:
         except ClientError as exc:
             if isinstance(exc, NotConnected) or not (through := client._through):  # noqa: SLF001 - as above
                 raise
-            doubt = "" if isinstance(exc, ConnectionFailed) else f"{through}, which may intercept TLS: "
             try:  # the proxy itself may have answered, and only have been faster than the direct way
                 return self._ask(
                     partial(call, runtime.client(replace(anonymous, proxy=Proxy()))), settings, known, nonce
                 )
             except NotConnected:
-                raise NotConnected(f"{doubt}{exc}", exc.remedy) from exc
+                if isinstance(exc, ConnectionFailed):
+                    raise NotConnected(str(exc), exc.remedy, code=exc.code, values=exc.values) from exc
+                doubt = f"{through}, which may intercept TLS: {exc}"
+                raise NotConnected(doubt, exc.remedy, code=ConnectionCode.UNREACHABLE) from exc
 
     def _ask(
         self, call: Callable[..., Answer], settings: ClientSettings, known: Collection[str], nonce: str
@@ -81,7 +84,8 @@ class Authorities:
         try:
             answer = call("GET", PATH, query={"nonce": nonce})
         except ConnectionFailed as exc:  # without the nonce, so that a log can leave out repetitions
-            raise type(exc)(str(exc).replace(f"?nonce={nonce}", ""), exc.remedy) from exc.__cause__
+            exc.args = (str(exc).replace(f"?nonce={nonce}", ""),)
+            raise
         except UnexpectedResponse as exc:  # a proxy, an older release, or a busy server
             if not is_joining:
                 return self.pems

@@ -18,8 +18,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from caserver.client.failures import ClientError as ClientError  # noqa: PLC0414 - callers import it with the client
+from caserver.client.failures import ConnectionCode
+from caserver.client.failures import ConnectionFailed as ConnectionFailed  # noqa: PLC0414 - callers import it with the client
+from caserver.client.failures import NotConnected as NotConnected  # noqa: PLC0414 - callers import it with the client
+from caserver.client.failures import UnexpectedResponse as UnexpectedResponse  # noqa: PLC0414 - callers import it with the client
 from caserver.commands import System
-from caserver.common.net import signs_of_life
+from caserver.common.net import error_headers, signs_of_life
 from caserver.common.net.host_port import host_port
 from caserver.common.net.proxy import Proxy
 from caserver.common.net.unix_socket import PATH_MAX
@@ -65,34 +70,6 @@ _KINDS = {  # of the variables
 }
 # The contents of the client's certificate, its key, and the CAs.
 _TLSFiles = tuple[str | None, Secret | None, tuple[str, ...]]
-
-
-class ClientError(Exception):
-    """A call failed. The message is that of Consul's client; ``remedy`` says what to try, or is empty."""
-
-    def __init__(self, message: str, remedy: str = "") -> None:
-        super().__init__(message)
-        self.remedy = remedy
-
-
-class UnexpectedResponse(ClientError):
-    """The server answered with another status than 200."""
-
-    def __init__(self, status: int, text: str, retry_after: float | None = None) -> None:
-        super().__init__(f"Unexpected response code: {status} ({text})")
-        self.status = status
-        self.text = text
-        self.retry_after = retry_after  # seconds; None if the server does not say
-        self._date: int | None = None  # epoch seconds, by the clock of the server
-        self._is_verified = False  # TLS has verified the server
-
-
-class ConnectionFailed(ClientError):
-    """There was no answer."""
-
-
-class NotConnected(ConnectionFailed):
-    """There was no connection, so the request was not sent."""
 
 
 class _FilesChanged(Exception):
@@ -383,7 +360,7 @@ class Client:
         error = _unexpected(response, body, is_verified=self._https and self._settings.verify)
         if self._through and response.status in _NOT_PASSED and response.headers.get_content_type() == "text/html":
             # A proxy that intercepts TLS has not reached this server, so the caller should try the next one.
-            return ConnectionFailed(f"{self._shown(method, target)}: {self._through}: {error}")
+            return self._unanswered(method, target, f"{self._through}: {error}")
         return error
 
     def _target(self, path: str, query: Mapping[str, str] | None) -> str:
@@ -459,30 +436,43 @@ class Client:
             from caserver.client.connect_errors import explained  # noqa: PLC0415 - loads slowly
 
             dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
-            reason, remedy = explained(exc, route, dialed, self._port_hint)
-            raise NotConnected(f"{self._shown(method, target)}: {reason}", remedy) from exc
+            cause = explained(exc, route, dialed, self._port_hint)
+            message = f"{self._shown(method, target)}: {cause.prefix}{cause.reason}"
+            raise NotConnected(message, cause.remedy, code=cause.code, values=self._values(cause.reason)) from exc
         self._through = route.through if route.is_tunnel else ""
         if self._interrupted:
-            raise ConnectionFailed(f"{self._shown(method, target)}: interrupted")
+            raise self._unanswered(method, target, "interrupted")
         connection.sock.settimeout(self._settings.read_timeout)
 
     def _failed(self, method: str, target: str, exc: Exception) -> ClientError:
-        if isinstance(exc, TimeoutError):
-            reason = f"no answer within {self._settings.read_timeout:g} seconds"
-            remedy = "the change may have been made: check before you repeat it" if method != "GET" else ""
-        else:
-            reason, remedy = (
-                str(exc) or type(exc).__name__,
-                "is this a plain HTTP address? For HTTPS use https://host:port",
-            )
         through = f"{self._through}: " if self._through else ""
-        return ConnectionFailed(f"{self._shown(method, target)}: {through}{reason}", remedy)
+        if isinstance(exc, TimeoutError):
+            reason = f"{through}no answer within {self._settings.read_timeout:g} seconds"
+            remedy = "the change may have been made: check before you repeat it" if method != "GET" else ""
+            return self._unanswered(method, target, reason, remedy, ConnectionCode.ANSWER_TIMEOUT)
+        remedy = "is this a plain HTTP address? For HTTPS use https://host:port"
+        return self._unanswered(method, target, through + (str(exc) or type(exc).__name__), remedy)
+
+    def _unanswered(
+        self, method: str, target: str, reason: str, remedy: str = "", code: ConnectionCode = ConnectionCode.NO_ANSWER
+    ) -> ConnectionFailed:
+        message = f"{self._shown(method, target)}: {reason}"
+        return ConnectionFailed(message, remedy, code=code, values=self._values(reason))
+
+    def _values(self, reason: str) -> dict[str, str]:
+        found = {"address": self._origin(), "reason": reason}
+        if self._socket is not None:
+            found["socket"] = self._socket
+        return found
 
     def _shown(self, method: str, target: str) -> str:
+        return f'{method.capitalize()} "{self._origin()}{target}"'
+
+    def _origin(self) -> str:
         scheme = "https" if self._https else "http"
         # Consul's client shows the path of a socket as the host of a URL.
         shown = self._authority if self._socket is None else quote(self._socket, safe="")
-        return f'{method.capitalize()} "{scheme}://{shown}{target}"'
+        return f"{scheme}://{shown}"
 
 
 def _read_body(response: HTTPResponse, into: BinaryIO | None) -> bytes:
@@ -531,7 +521,13 @@ def _unexpected(response: HTTPResponse, body: bytes, *, is_verified: bool) -> Un
     text, retry_after = body.decode("utf-8", "replace").strip(), response.headers.get("Retry-After", "")
     if response.headers.get_content_type() == "text/html" and response.status >= _HTTP_ERROR:
         text = f"{response.reason}, from a proxy; {_PROXY_REMEDIES.get(response.status, 'see its log')}"
-    error = UnexpectedResponse(response.status, text, float(retry_after) if _SECONDS.fullmatch(retry_after) else None)
+    error = UnexpectedResponse(
+        response.status,
+        text,
+        float(retry_after) if _SECONDS.fullmatch(retry_after) else None,
+        code=response.headers.get(error_headers.CODE, ""),
+        values=error_headers.decode_values(response.headers.get(error_headers.VALUES, "")),
+    )
     error._date, error._is_verified = _date_of(response.headers), is_verified  # noqa: SLF001 - not offered to programs
     return error
 

@@ -5,45 +5,72 @@ from __future__ import annotations
 import socket
 import ssl
 import time
+from typing import NamedTuple
 
-from caserver.client.tunnel import Route, dial_reason
+from caserver.client.failures import ConnectionCode
+from caserver.client.tunnel import Route, dial_failure, dial_reason
+from caserver.common.net.tls_errors import NOT_TLS
 
 _OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
 _INTERCEPTS = "if the proxy intercepts TLS, exempt the servers from that"
 
 
-def explained(exc: OSError, route: Route, dialed: str, hint: str) -> tuple[str, str]:
-    """Return the reason and the remedy. ``dialed`` is network and address; ``hint`` follows a failure to dial."""
+class Cause(NamedTuple):
+    """Why there is no connection."""
+
+    code: ConnectionCode
+    prefix: str  # what Go writes before the reason, such as "x509: "
+    reason: str
+    remedy: str
+
+
+def explained(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
+    """Return the cause of a failure. ``dialed`` is network and address; ``hint`` follows a failure to dial."""
     if route.is_tunnel:
-        way = f"dial {dialed}: {dial_reason(route.direct_error or exc)}; {route.through}"
-        if isinstance(exc, ssl.SSLCertVerificationError):
-            return f"{way}: {_tls_reason(exc)}", f"{_INTERCEPTS}; otherwise {_tls_remedy(exc)}"
-        return (
-            f"{way}: {_tls_reason(exc) if isinstance(exc, ssl.SSLError) else dial_reason(exc)}",
-            "check that the server runs, and read the log of the proxy",
-        )
+        return _tunnel_cause(exc, route, dialed)
     if isinstance(exc, ssl.SSLError):
-        return _tls_reason(exc), _tls_remedy(exc)
-    reason = f"dial {dialed}: {dial_reason(exc)}{hint}"
+        return _tls_cause(exc)
+    code, prefix, reason = dial_failure(exc)
+    remedy = _dial_remedy(exc)
     if route.note:
-        return f"{reason}; {route.note}", _dial_remedy(exc)
-    return reason, _dial_remedy(exc) + ("" if route.is_local else "; if this host needs a proxy, set HTTPS_PROXY")
+        hint += f"; {route.note}"
+    elif not route.is_local:
+        remedy += "; if this host needs a proxy, set HTTPS_PROXY"
+    return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy)
 
 
-def _tls_reason(exc: ssl.SSLError) -> str:
+def _tunnel_cause(exc: OSError, route: Route, dialed: str) -> Cause:
+    """Return why the direct way has failed; the reason goes on with the failure through the proxy."""
+    code, prefix, direct = dial_failure(route.direct_error or exc)
+    proxied = dial_reason(exc)
+    remedy = "check that the server runs, and read the log of the proxy"
+    if isinstance(exc, ssl.SSLError):
+        handshake = _tls_cause(exc)
+        proxied = handshake.prefix + handshake.reason
+        if handshake.code is ConnectionCode.UNTRUSTED_CERTIFICATE:
+            remedy = f"{_INTERCEPTS}; otherwise {handshake.remedy}"
+    return Cause(code, f"dial {dialed}: {prefix}", f"{direct}; {route.through}: {proxied}", remedy)
+
+
+def _tls_cause(exc: ssl.SSLError) -> Cause:
     if isinstance(exc, ssl.SSLCertVerificationError):
-        if exc.verify_code not in _OUT_OF_DATE:
-            return f"x509: {exc.verify_message}"
-        # Only the day, so that a log can leave out repetitions. OpenSSL reads the clock of the system.
-        today = time.strftime("%Y-%m-%d", time.gmtime())
-        return f"x509: certificate {_OUT_OF_DATE[exc.verify_code]} by the clock of this host, which shows {today}"
-    return f"tls: {exc.reason or exc}"
+        return Cause(ConnectionCode.UNTRUSTED_CERTIFICATE, "x509: ", _why_untrusted(exc), _tls_remedy(exc))
+    code = ConnectionCode.NOT_TLS if exc.reason in NOT_TLS else ConnectionCode.HANDSHAKE_FAILED
+    return Cause(code, "tls: ", exc.reason or str(exc), _tls_remedy(exc))
+
+
+def _why_untrusted(exc: ssl.SSLCertVerificationError) -> str:
+    if exc.verify_code not in _OUT_OF_DATE:
+        return exc.verify_message
+    # Only the day, so that a log can leave out repetitions. OpenSSL reads the clock of the system.
+    today = time.strftime("%Y-%m-%d", time.gmtime())
+    return f"certificate {_OUT_OF_DATE[exc.verify_code]} by the clock of this host, which shows {today}"
 
 
 def _tls_remedy(exc: ssl.SSLError) -> str:
     if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
         return "set the wrong clock right, here or on the server; if both are right, replace its certificate"
-    if "mismatch" in _tls_reason(exc):
+    if "mismatch" in getattr(exc, "verify_message", ""):
         return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
     return (
         "name the CA that signed the server's certificate with -ca-file or CONSUL_CACERT; "

@@ -18,6 +18,7 @@ from typing import TypeVar
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from caserver.client.condition import SteadyCondition
+from caserver.client.failures import ConnectionCode
 from caserver.common.net.host_port import host_port
 from caserver.common.net.proxy import Proxy, is_local
 
@@ -192,10 +193,16 @@ class _Attempt:
 
 def dial_reason(exc: OSError) -> str:
     """Describe a failure to connect in the words of Go."""
+    _, prefix, reason = dial_failure(exc)
+    return prefix + reason
+
+
+def dial_failure(exc: OSError) -> tuple[ConnectionCode, str, str]:
+    """Return the code of a failure to connect, what Go writes before the reason, and the reason."""
     if isinstance(exc, ConnectionRefusedError):
-        return "connect: connection refused"
+        return ConnectionCode.REFUSED, "connect: ", "connection refused"
     if isinstance(exc, socket.gaierror):
-        return "no such host"
+        return ConnectionCode.UNKNOWN_HOST, "", "no such host"
     if isinstance(exc, TimeoutError):
-        return "i/o timeout"
-    return f"connect: {(exc.strerror or str(exc)).lower()}"
+        return ConnectionCode.CONNECT_TIMEOUT, "i/o ", "timeout"
+    return ConnectionCode.UNREACHABLE, "connect: ", (exc.strerror or str(exc)).lower()

@@ -65,6 +65,7 @@ ROOMS = {
     "host": ("signer", "workload"),
     "common": (
         "settings",
+        "former_sentences",
         "join_string",
         "pod_times",
         "command_output",

@@ -1,0 +1,84 @@
+"""The exceptions of the client. Each has a message for people, and a code with values for programs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+from caserver.common.former_sentences.errors import code_of_answer
+from caserver.errors import ErrorCode, known_code
+
+
+class ConnectionCode(StrEnum):
+    """Why there was no answer."""
+
+    REFUSED = "ConnectionRefused"  # nothing listens at the address
+    CONNECT_TIMEOUT = "ConnectTimeout"
+    UNKNOWN_HOST = "UnknownHostName"
+    UNREACHABLE = "Unreachable"  # any other failure to connect, such as a missing socket
+    UNTRUSTED_CERTIFICATE = "UntrustedCertificate"
+    NOT_TLS = "NotTLS"  # the port speaks something else
+    HANDSHAKE_FAILED = "HandshakeFailed"
+    ANSWER_TIMEOUT = "AnswerTimeout"  # the server may have received the request
+    NO_ANSWER = "NoAnswer"  # likewise; the connection has ended
+
+
+class ClientError(Exception):
+    """A call failed. The message is that of Consul's client; ``remedy`` says what to try, or is empty."""
+
+    code: ErrorCode | ConnectionCode = ErrorCode.OTHER
+
+    def __init__(self, message: str, remedy: str = "") -> None:
+        super().__init__(message)
+        self.remedy = remedy
+        self.values: Mapping[str, str] = {}
+
+
+class UnexpectedResponse(ClientError):
+    """The server answered with another status than 200."""
+
+    code: ErrorCode
+
+    def __init__(
+        self,
+        status: int,
+        text: str,
+        retry_after: float | None = None,
+        *,
+        code: str = "",
+        values: Mapping[str, str] | None = None,
+    ) -> None:
+        """Without a known ``code`` and its ``values``, both are derived from the status and the text."""
+        super().__init__(f"Unexpected response code: {status} ({text})")
+        self.status = status
+        self.text = text
+        self.retry_after = retry_after  # seconds; None if the server does not say
+        self.values = values or {}
+        if known := known_code(code, self.values):
+            self.code = known
+        else:
+            self.code, self.values = code_of_answer(status, text)
+        self._date: int | None = None  # epoch seconds, by the clock of the server
+        self._is_verified = False  # TLS has verified the server
+
+
+class ConnectionFailed(ClientError):
+    """There was no answer. A client gives the values ``address`` (a URL) and ``reason``, and for a Unix socket ``socket``."""
+
+    code: ConnectionCode
+
+    def __init__(
+        self,
+        message: str,
+        remedy: str = "",
+        *,
+        code: ConnectionCode = ConnectionCode.NO_ANSWER,
+        values: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(message, remedy)
+        self.code = code
+        self.values = values or {}
+
+
+class NotConnected(ConnectionFailed):
+    """There was no connection, so the request was not sent."""
