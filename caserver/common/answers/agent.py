@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 if TYPE_CHECKING:
-    from caserver.common.answers import servers
+    from caserver.common.answers import ca, servers
 
 
 class AgentConfiguration(TypedDict):
@@ -50,6 +50,7 @@ class KeptSetting(TypedDict):
 
     Setting: str
     Remedy: str
+    RemedyCode: NotRequired[ca.Coded]
 
 
 class Reloaded(TypedDict):

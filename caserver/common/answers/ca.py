@@ -32,6 +32,13 @@ class Cleanups(TypedDict):
     Cleanups: list[Cleanup]
 
 
+class Coded(TypedDict):
+    """The facts of a step, warning or effect, for programs."""
+
+    Code: str
+    Values: dict[str, str | int | bool | list[str] | None]
+
+
 class Configuration(TypedDict):
     """CA configuration."""
 
@@ -114,6 +121,9 @@ class Plan(TypedDict):
     Permissions: list[str]
     Rotation: RootChange | None
     Trial: NotRequired[TrialResult]
+    WarningCodes: NotRequired[list[Coded]]
+    StepCodes: NotRequired[list[Coded]]
+    EffectCodes: NotRequired[list[Coded]]
 
 
 class Root(TypedDict):

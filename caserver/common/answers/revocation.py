@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 if TYPE_CHECKING:
-    from caserver.common.answers import holders
+    from caserver.common.answers import ca, holders
 
 
 class RevocationStatus(TypedDict):
@@ -23,6 +23,10 @@ class RevocationStatus(TypedDict):
     Unknown: str
     PodSeconds: int
     PodAdvice: list[str]
+    StolenCodes: NotRequired[list[ca.Coded]]
+    StepCodes: NotRequired[list[ca.Coded]]
+    WarningCodes: NotRequired[list[ca.Coded]]
+    PodAdviceCodes: NotRequired[list[ca.Coded]]
     Step: NotRequired[str]
     Confirmed: NotRequired[int]
     Unchecked: NotRequired[int]

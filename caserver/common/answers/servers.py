@@ -83,6 +83,7 @@ class Keyring(TypedDict):
     Keys: list[KeyringKey]
     BeforeRemoval: list[str]
     NextStep: str
+    NextStepCode: ca.Coded | None
     NewKeys: list[str]
     HostsBehind: list[KeyringHost]
     OlderRoots: list[str]

@@ -7,7 +7,9 @@ import platform
 from collections.abc import Sequence
 from typing import Any
 
-from caserver.server.api.documents.ca import Document
+from msgspec import UNSET, UnsetType
+
+from caserver.server.api.documents.ca import Coded, Document
 from caserver.server.api.documents.servers import (
     CONSUL_VERSION,
     META,
@@ -42,6 +44,7 @@ class KeptSetting(Document, frozen=True):
 
     setting: str
     remedy: str
+    remedy_code: Coded | UnsetType = UNSET
 
 
 class Reloaded(Document, frozen=True):

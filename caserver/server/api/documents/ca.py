@@ -17,6 +17,8 @@ from typing import Annotated, Any, Self, TypeVar
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note, NoteValue
 from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fields, with_go_durations
 from caserver.errors import InvalidRequest
@@ -77,6 +79,21 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename=g
     def from_attributes(cls, value: object) -> Self:
         """Build the document from the attributes of ``value`` that have the names of its fields."""
         return msgspec.convert(value, cls, from_attributes=True, strict=False)
+
+
+class Coded(Document, frozen=True):
+    """The facts of a step, warning or effect, for programs."""
+
+    code: NoteCode
+    values: dict[str, NoteValue]
+
+    @classmethod
+    def of(cls, note: Note) -> Coded:
+        """Build the document."""
+        return cls(note.code, dict(note.values))
+
+
+Codes = Annotated[tuple[Coded, ...], Meta(description="One for each text of the member with that name, in its order.")]
 
 
 def instant(epoch: int) -> datetime:
@@ -452,6 +469,9 @@ class Plan(Document, frozen=True):
     permissions: Annotated[tuple[str, ...], Meta(description="Lines of the policy that the token of Vault needs.")]
     rotation: RootChange | None
     trial: TrialResult | msgspec.UnsetType = msgspec.UNSET
+    warning_codes: Codes | UnsetType = UNSET
+    step_codes: Codes | UnsetType = UNSET
+    effect_codes: Codes | UnsetType = UNSET
 
     @classmethod
     def of(cls, plan: operations.Plan) -> Plan:

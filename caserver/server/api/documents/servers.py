@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from caserver.common.environment import release
 from caserver.common.net.host_port import host_port
 from caserver.common.text.fields import format_go_duration
-from caserver.server.api.documents.ca import Count, Document, Expiry, instant
+from caserver.server.api.documents.ca import Coded, Count, Document, Expiry, instant
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.server.internode.releases import UNKNOWN, Release
 from caserver.server.operations.cluster import RecentEvent, ServersRead
@@ -238,6 +238,7 @@ class Keyring(Document, frozen=True):
     keys: tuple[KeyringKey, ...]
     before_removal: Annotated[tuple[str, ...], Meta(description="Steps for the clients of tls.auto.")] = ()
     next_step: Annotated[str, Meta(description="Of an unfinished change of the secret.")] = ""
+    next_step_code: Coded | None = None
     new_keys: Annotated[tuple[str, ...], Meta(description="Keys that have never sealed on this server.")] = ()
     hosts_behind: tuple[KeyringHost, ...] = ()
     older_roots: Annotated[tuple[str, ...], Meta(description="Trusted roots from before the current secret.")] = ()

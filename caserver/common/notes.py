@@ -1,0 +1,63 @@
+"""A note: a step, warning or effect as a sentence for people, with a code and values for programs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Self
+
+from caserver.common.note_codes import NoteCode
+
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Coded
+
+NoteValue = str | int | bool | list[str] | None
+
+
+class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
+    """A sentence that knows its facts. Print it like any text, but decide only by ``code`` and ``values``.
+
+    Any text that is made from a note is a plain ``str``, which mypy refuses where a note is due.
+    """
+
+    code: NoteCode
+    values: Mapping[str, NoteValue]
+
+    def __new__(cls, code: NoteCode, text: str, /, **values: NoteValue) -> Self:
+        """``values`` are those that the code declares."""
+        note = super().__new__(cls, text)
+        note.code = code
+        note.values = values
+        return note
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Note, (self.code, str(self)), vars(self)
+
+    @classmethod
+    def received(cls, text: str, coded: Coded) -> Self:
+        """Return a note as a server has sent it. The code of a later release becomes ``OTHER``."""
+        try:
+            return cls(NoteCode(coded["Code"]), text, **coded["Values"])
+        except ValueError:
+            return cls(NoteCode.OTHER, text)
+
+    @property
+    def coded(self) -> Coded:
+        """The code and the values, as JSON has them."""
+        return {"Code": self.code.value, "Values": dict(self.values)}
+
+    @property
+    def key(self) -> str:
+        """A key that is equal for notes that state the same, however they are worded."""
+        if self.code is NoteCode.OTHER:
+            return str(self)
+        return f"{self.code} {sorted(self.values.items())}"
+
+    def value(self, name: str) -> str:
+        """Return a value as text; empty if it is absent or null."""
+        found = self.values.get(name)
+        return "" if found is None else str(found)
+
+    def names(self, name: str) -> Sequence[str]:
+        """Return a value that is a list; empty if it is absent."""
+        found = self.values.get(name)
+        return found if isinstance(found, list) else ()
