@@ -3,7 +3,7 @@
 
 Run it with the environment's Python after a change of the dependencies:  .venv/bin/python scripts/lock.py
 Use the oldest Python of pyproject.toml, because some packages have more dependencies there.
-Locked versions stay. For the newest version of a package, delete its entry first; for all packages, delete the files.
+Locked versions stay. For the newest version of a package, delete its entry first; for all packages, give --newest.
 
 pip chooses a file by Python, machine and C library. So an entry has the hashes of the source archive and of every Linux
 wheel for these Pythons and machines. They come from the index that pip is configured for; no index is named here.
@@ -126,11 +126,13 @@ def write(lock: Path, pins: set[str], entries: Mapping[str, str]) -> None:
 
 def main() -> None:
     """Resolve all packages together, so that the files agree, and split the result."""
-    argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--newest", action="store_true", help="take the newest versions that pyproject.toml allows")
     present = locked()
+    kept = {} if parser.parse_args().newest else present
     extras = PROJECT["optional-dependencies"]
     shipped = [*PROJECT["dependencies"], *extras["pkcs11"]]
-    everything = resolve([*shipped, *extras["test"], *BUILD_TOOLS], present)
+    everything = resolve([*shipped, *extras["test"], *BUILD_TOOLS], kept)
     build = resolve(BUILD_TOOLS, everything)
     run = resolve(shipped, everything) - build
     fuzz = set(extras["fuzz"])  # exact and without dependencies; only x86_64 could resolve it

@@ -36,7 +36,7 @@ FOR_USERS = [README, *(file for file in FILES if file.stem not in WITH_FORMER_NA
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 LINKS: list[tuple[Path, str, str | None]] = [
     (file, match[1], match[2])
-    for file in (README, OLDER_RELEASES, *FILES, *BESIDE_CODE)
+    for file in (README, OLDER_RELEASES, *FILES, *BESIDE_CODE, ROOT / ".github/CONTRIBUTING.md")
     for match in LINK.finditer(file.read_text())
 ]
 HCL = [
