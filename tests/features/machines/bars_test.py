@@ -247,7 +247,27 @@ async def test_the_state_refuses_a_join_that_was_decided_before_a_bar(world):
     assert [isinstance(apply(each, command)[1], Refused) for each in (before, barred)] == [False, True]
 
 
+async def test_machines_whose_ids_differ_only_in_case_are_two_machines(world):
+    read(await delete(world, f"host/{(await joined(world))[2].id}"))
+
+    assert [await ways_in(world, "vm-1"), await ways_in(world, "VM-1")] == [[403] * 3, [200] * 3]
+
+
 # The subject of a login
+
+
+async def test_a_barred_subject_gets_a_further_revocation_only_after_a_further_deletion(fleet, world):
+    query = {"accessor-id": read(await log_in(world, jwt_of(world), "logins"))["AccessorID"], "bar": "true"}
+    await fleet.revoke(query)
+    thief = await fleet.host("web-1")
+    stolen = thief.chain
+
+    await fleet.revoke(query)
+    assert await fleet.accepts(stolen)
+
+    read(await delete(world, f"host/{thief.id}"))
+    await fleet.revoke(query)
+    assert not await fleet.accepts(stolen)
 
 
 async def test_the_revocation_of_a_login_says_that_its_subject_returns_and_how_to_bar_it(fleet, world):

@@ -92,6 +92,17 @@ async def test_chains_are_shortened_some_seconds_before_the_root_goes(fleet):
     assert fleet.told[-2].startswith("Waiting 7 s")
 
 
+async def test_a_revocation_has_the_warnings_of_its_rotation(fleet):
+    first = fleet.state.active_root.id
+    for _ in range(8):  # after a further rotation, chains have no room for the first root
+        read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    await fleet.host("web-1")
+
+    report = await fleet.revoke({"host": "web-1"})
+
+    assert f"none for these roots: {first}" in " ".join(report["Warnings"])
+
+
 async def test_leaves_under_former_roots_end_too(fleet):
     first = await fleet.host("web-1")
     old = first.chain

@@ -262,6 +262,15 @@ async def test_dns_names_must_fit_every_certificate_of_the_chain(node, company):
     assert await refusals(node) == []
 
 
+async def test_the_end_of_an_intermediate_needs_no_new_root(node, company):
+    await install(node, company, days=365)
+
+    intermediate, root = (expiry for expiry in node.authority.expiries if not expiry.automatic)
+
+    assert intermediate.expires_at < root.expires_at == describe(company.pem).not_after
+    assert ["below a new root" in expiry.action for expiry in (intermediate, root)] == [False, True]
+
+
 @pytest.mark.slow
 async def test_people_are_asked_months_before_the_chain_ends_and_no_leaf_outlives_it(node, company):
     issuing = company.below(days=365)

@@ -52,6 +52,16 @@ def test_a_leaf_counts_once_it_has_a_serial_number():
     assert set(followed(recorded, signed, now=NOW + HOUR).by_name) == {"db"}
 
 
+def test_a_leaf_counts_if_its_serial_number_arrives_after_further_leaves():
+    state = initialized()
+    recorded = applied(state, issue(state, "db", serial=None))
+    waiting = applied(recorded, issue(recorded, "web"))
+    hour = (NOW + 72 * HOUR) // HOUR
+    signed = applied(waiting, RecordSerials(NOW, (((hour, 0, 0), 5),), waiting.restored_index))
+
+    assert set(followed(recorded, waiting, signed).by_name) == {"db", "web"}
+
+
 def test_expired_leaves_are_gone():
     state = initialized()
     state = applied(state, issue(state, "old", not_after=NOW + HOUR - 1), issue(state, "web"))
