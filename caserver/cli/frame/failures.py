@@ -13,6 +13,9 @@ from caserver.client.client import ClientError
 class Phrase:
     """A part of an error that the releases may word differently; ``cli.released.phrases`` then has that wording."""
 
+    is_dispensable = False  # it says nothing new if the command could not reach a server
+    may_be_unknown = False  # the servers answer alike if they do not know its object, or the caller's token
+
     def __init__(self, template: str, /, **values: object) -> None:
         """``template`` is a literal for ``str.format``."""
         self.template = template
@@ -26,8 +29,16 @@ class Phrase:
 class Action(Phrase):
     """What a command tries to do, such as "read the roots". It begins the message of a failure."""
 
+    is_dispensable = True
+
     def __init__(self, template: str, /, **values: object) -> None:
         super().__init__(f"Cannot {template}", **values)
+
+
+class ActionByID(Action):
+    """An action on a token or a policy that the user has named, and that may not exist."""
+
+    may_be_unknown = True
 
 
 class Failure(Exception):
