@@ -14,8 +14,6 @@ from hypothesis import HealthCheck, settings
 
 from tests import halves, skips
 from tests.testkit import seeds
-from tests.testkit.processes.cluster import Cluster
-from tests.testkit.processes.preloaded import Templates
 
 if TYPE_CHECKING:
     from tests.testkit.programs.openbao import Server
@@ -55,6 +53,10 @@ LONGEST = (
     "contract/host/workload/once_check",
     "contract/server/providers/providers",
 )
+
+# A failed assertion of these helpers shows its values, as in a test file. This must precede their import.
+for folder in ("api", "builders", "cli", "client", "host", "judges", "processes", "programs", "rigs"):
+    pytest.register_assert_rewrite(f"tests.testkit.{folder}")
 
 # A slow machine must not fail a property test, and every machine must try the same examples.
 settings.register_profile(
@@ -98,6 +100,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 @pytest.fixture(scope="session", autouse=True)
 def preloaded_servers() -> Iterator[None]:
     """Let clusters fork their servers from templates."""
+    from tests.testkit.processes.cluster import Cluster
+    from tests.testkit.processes.preloaded import Templates
+
     Cluster.templates = Templates()
     yield
     Cluster.templates.close()

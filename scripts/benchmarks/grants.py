@@ -24,7 +24,7 @@ from caserver.pki.csr import sign_csr
 from caserver.server.state.stored.commands import SetServiceGrant
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import ServiceGrant
-from tests.contract.world import World, running
+from tests.testkit.api.world import World, running
 from tests.testkit.doubles.fakes import settle
 
 SIZES = (499, 4999)  # the measured service is one more

@@ -12,8 +12,8 @@ from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
 from caserver.server.raft.thread import RaftSettings, RaftThread
-from tests.cluster.streams_test import WITHIN, until
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, give_back
+from tests.testkit.rigs.links import WITHIN, until
 from tests.testkit.rigs.raftlab import KEYRING, Register
 
 

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from tests.cluster.recover_test import exported, import_everywhere, imported, stop, told
 from tests.testkit.processes.changing import LONG_TIMEOUTS, check_load, check_removed, replace_all, steady_load
 from tests.testkit.processes.cluster import CONFIGURATION, Cluster, run_cli
+from tests.testkit.processes.recovery import exported, import_everywhere, imported, stop, told
 from tests.testkit.trials.torture_load import CONNECT
 
 LEAF = "/v1/agent/connect/ca/leaf/"

@@ -5,10 +5,18 @@ from contextlib import ExitStack
 from cryptography import x509
 
 from caserver.client import Identity
-from tests.cluster.upgrade_test import CURRENT, ROOTS, cli, read, replace_root, second, write
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, keygen, wait_for
+from tests.testkit.processes.mixed_cluster import (
+    CURRENT,
+    ROOTS,
+    cli,
+    read,
+    replace_root,
+    second,
+    write,
+)
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault import now

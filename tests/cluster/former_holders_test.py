@@ -5,7 +5,6 @@ import re
 import subprocess
 from contextlib import ExitStack, contextmanager
 
-from tests.cluster.upgrade_test import ROOTS, joined_agent, read, write
 from tests.features.post_quantum.rig import key_of
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.processes.cluster import (
@@ -16,6 +15,7 @@ from tests.testkit.processes.cluster import (
     dies_with_us,
     wait_for,
 )
+from tests.testkit.processes.mixed_cluster import ROOTS, joined_agent, read, write
 from tests.testkit.processes.other_releases import SECOND, THIRD, installed
 from tests.testkit.programs.new_openssl import CASERVER, PYTHON, needs_new_openssl
 

@@ -9,7 +9,17 @@ import pytest
 
 from caserver.pki.ca_list import fingerprint
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
-from tests.cluster.upgrade_test import (
+from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.doubles.key_service import DOWN, KeyService
+from tests.testkit.judges.invariants import verifies
+from tests.testkit.processes.cluster import (
+    ACL_SETTINGS,
+    MANAGEMENT,
+    Cluster,
+    Node,
+    wait_for,
+)
+from tests.testkit.processes.mixed_cluster import (
     CURRENT,
     FINISH,
     ROOTS,
@@ -22,16 +32,6 @@ from tests.cluster.upgrade_test import (
     send_snapshot,
     start,
     write,
-)
-from tests.sim.mesh.verifiers import from_pem
-from tests.testkit.doubles.key_service import DOWN, KeyService
-from tests.testkit.judges.invariants import verifies
-from tests.testkit.processes.cluster import (
-    ACL_SETTINGS,
-    MANAGEMENT,
-    Cluster,
-    Node,
-    wait_for,
 )
 from tests.testkit.processes.other_releases import (
     FORMER,

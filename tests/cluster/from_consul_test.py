@@ -4,11 +4,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.contract.server.providers.vault.intermediate_test import sign_into
 from tests.testkit.builders.company import Company
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.judges.leaks import leaks
-from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, ROOT, Cluster, run_cli
+from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, ROOT, run_cli
+from tests.testkit.processes.snapshots import INITIAL, successor
 from tests.testkit.programs.consul import consul_server, find_program
 from tests.testkit.programs.consul_tokens import (
     KEPT,
@@ -21,24 +21,14 @@ from tests.testkit.programs.consul_tokens import (
     verdicts,
 )
 from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault import sign_into
 
 PROGRAM = find_program()
-INITIAL = "0b0e7f0e-5f0a-4c57-9d3e-6a1d2c3b4a59"
 CA, LEAF = "/v1/connect/ca", "/v1/agent/connect/ca/leaf"
 TTLS = {"LeafCertTTL": "100h", "IntermediateCertTTL": "8760h"}
 KEY = (ROOT / "tests/testkit/keys/ec-256.pem").read_text()
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Consul 1.8; run scripts/consul")
-
-
-def successor(directory, consul, default_policy="deny", names=("n1",), **options):
-    file = directory / "consul.snap"
-    file.write_bytes(consul.get("/v1/snapshot", token=MANAGEMENT).body)
-    acl = {"enabled": True, "default_policy": default_policy, "tokens": {"initial_management": INITIAL}}
-    cluster = Cluster(directory / "new", names, settings={"acl": acl}, **options)
-    for node in cluster:
-        node.extra = (f"-restore={file}",)
-    return cluster
 
 
 def put(node, path, body=None):

@@ -7,9 +7,9 @@ import pytest
 
 from caserver.cli import main
 from caserver.server.keys.keyring import Keyring, decode_secret
-from tests.cluster.snapshot_test import OTHER_SECRET, SECRET, roots, saved
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, run_cli
+from tests.testkit.processes.snapshots import OTHER_SECRET, SECRET, roots, saved
 
 SINGLE = {"cluster_secret": SECRET}
 

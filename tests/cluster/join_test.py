@@ -28,12 +28,12 @@ from caserver.pki.ca_list import fingerprint
 from caserver.pki.host_proof import make_proof
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
-from tests.cluster.keyring_test import Load, roll
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
-from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.processes.secret_change import Load, roll
+from tests.testkit.processes.workload_agent import host
 
 THREE = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
@@ -69,13 +69,6 @@ def join(file, state, services=("web",), runtime=SYSTEM, **flags):
     return joining.join(
         file, state, read_settings([], client=ClientSettings(), flags=flags, workloads=workloads), runtime
     )
-
-
-def host(directory, *flags):
-    directory.mkdir(exist_ok=True)
-    (directory / "notify").unlink(missing_ok=True)
-    flags = flags or (f"-join-file={directory}.join", f"-state-dir={directory}/state")
-    return WorkloadAgent(directory, *flags, "-service=web", f"-out={directory}/web")
 
 
 def follows(cluster, *directories):

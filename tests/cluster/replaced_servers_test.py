@@ -13,9 +13,9 @@ from caserver.cli import main
 from caserver.cli.manual.help import SHIPPED
 from caserver.client import Client, ClientSettings
 from caserver.client.join_file import read_join
-from tests.cluster.join_test import host
-from tests.contract.cli.init_test import PORTS, sourced
+from tests.testkit.cli.init_folders import PORTS, sourced
 from tests.testkit.processes.cluster import ENDS_WITHIN, agent_command, dies_with_us, free_ports, wait_for
+from tests.testkit.processes.workload_agent import host
 
 
 class Site:

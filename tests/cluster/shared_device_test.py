@@ -12,7 +12,7 @@ import pytest
 
 from caserver.server.operations.ca import DROP_AFTER
 from caserver.server.providers.pkcs11.pin import REFUSED_FILE
-from tests.fault.company_root_test import connect_ca, succeeded
+from tests.testkit.processes.ca_changes import connect_ca, succeeded
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, wait_for
 from tests.testkit.programs import softhsm, tokens
 

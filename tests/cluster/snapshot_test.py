@@ -10,29 +10,17 @@ from typing import Any
 
 from tests.testkit.judges.invariants import Witness, check_invariants, verifies
 from tests.testkit.processes.cluster import Cluster, Node, Reply, run_cli, wait_for
+from tests.testkit.processes.snapshots import OTHER_SECRET, SECRET, roots, saved
 from tests.testkit.rigs.nodes import csr_for
 from tests.testkit.traffic.load import change_ttl, under_load
 
 KEYRING = "/v1/operator/keyring"
-SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
-OTHER_SECRET = "YWJjZGVmZ2hpamtsbW5vcHFyc3R1dnd4eXowMTIzNDU="
 ROTATION: dict[str, Any] = {"PrivateKeyBits": 384, "CSRMaxPerSecond": 0}
 DELAYS = (0.02, 0.06, 0.15)  # seconds from the request to the kill; a restore takes about 0.2 s
 
 
-def saved(node: Node) -> bytes:
-    reply = node.get("/v1/snapshot")
-    assert reply.status == 200, reply.text
-    return reply.body
-
-
 def restored(node: Node, data: bytes) -> Reply:
     return node.put("/v1/snapshot", data, timeout=60)
-
-
-def roots(node: Node) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = node.get("/v1/connect/ca/roots?consistent").json()["Roots"]
-    return found
 
 
 def restorable(node: Node) -> tuple[list[str], dict[str, Any]]:

@@ -16,8 +16,8 @@ from caserver.server.internode.membership import Membership
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.links.streams import Limits, Streams
-from tests.cluster.streams_test import FOREIGN, KEYRING, NAMES, VOTE, Node, stop, until
 from tests.testkit.processes.cluster import Cluster, free_ports, give_back, wait_for
+from tests.testkit.rigs.links import FOREIGN, KEYRING, NAMES, VOTE, Node, stop, until
 
 # The resolver turns this name into FORMER without DNS. Connections on loopback come from SOURCE.
 NAME, FORMER, SOURCE, OTHER = "0x7f000009", "127.0.0.9", "127.0.0.1", "127.0.0.8"

@@ -3,9 +3,9 @@
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -17,24 +17,9 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.links.frames import FRAME_BYTES_MAX, frame
 from caserver.server.raft.links.streams import Limits, Streams
-from caserver.server.raft.messages import Message, SnapshotChunk, Vote, encode
+from caserver.server.raft.messages import SnapshotChunk, Vote, encode
+from tests.testkit.rigs.links import FOREIGN, KEYRING, NAMES, VOTE, WITHIN, Node, stop, until
 from tests.testkit.rigs.resource_limits import no_more_descriptors
-
-NAMES = ("n1", "n2", "n3")
-KEYRING = Keyring([bytes(range(32))])
-FOREIGN = Keyring([bytes(32)])
-WITHIN = 60.0  # seconds; far more than an idle machine needs
-VOTE = Vote(7)
-
-
-@dataclass
-class Node:
-    """One server: its streams and everything that they reported."""
-
-    streams: Streams
-    received: list[tuple[str, Message]] = field(default_factory=list)
-    links: list[tuple[str, bool]] = field(default_factory=list)
-    defects: list[Exception] = field(default_factory=list)
 
 
 @dataclass
@@ -80,19 +65,6 @@ async def running(*names: str, **options: Any) -> AsyncIterator[tuple[Cluster, l
         yield cluster, nodes
     finally:
         await stop(*nodes)
-
-
-async def stop(*nodes: Node) -> None:
-    for node in nodes:
-        node.streams.close()
-    for node in nodes:
-        await node.streams.wait_closed()
-
-
-async def until(condition: Callable[[], object], seconds: float = WITHIN) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110  # what is waited for happens inside the streams
-            await asyncio.sleep(0.005)
 
 
 async def dial(node: Node, context: ssl.SSLContext | None) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -10,9 +10,9 @@ from caserver.common.workers import ThreadWorkers
 from caserver.server.providers.ports import ProviderFactory
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
-from tests.contract.server.providers.vault.rotation_test import matrix
 from tests.testkit.programs.vault import THREADS, VaultLab
 from tests.testkit.rigs.in_process import InProcessCluster, in_process_cluster
+from tests.testkit.rigs.vault_leader import matrix
 from tests.testkit.traffic.proxies import Habit, Mesh, Sidecar, meshed
 
 # Each kind of rotation in both directions. ``tests/contract/server/providers/vault/rotation_test.py`` has every pair, without load.

@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from tests.e2e.production_test import DOCTOR, install_wheel, require_python_of_the_system
 from tests.testkit.manual import section
 from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import wait_for
+from tests.testkit.processes.wheel import DOCTOR, install_wheel, require_python_of_the_system
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.slow, pytest.mark.program]
 

@@ -18,10 +18,10 @@ from caserver.client import Client, ClientSettings
 from caserver.commands import RENAMED, with_short_names
 from caserver.pki.host_proof import make_proof
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
-from tests.cluster.first_root_test import without_vault
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.processes.first_root import without_vault
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 

@@ -9,20 +9,18 @@ import json
 import os
 import re
 import shutil
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.testkit.builders import cloud_jwts
 from tests.testkit.manual import all_compared, blocks, section, steps
 from tests.testkit.processes import hosts
-from tests.testkit.processes.cluster import ROOT, wait_for
+from tests.testkit.processes.cluster import wait_for
 from tests.testkit.processes.hosts import Host
-from tests.testkit.processes.reader import PYTHON, Reader, copy_packages, is_refusal
+from tests.testkit.processes.reader import Reader, is_refusal
+from tests.testkit.processes.wheel import DOCTOR, Site, install_wheel, require_python_of_the_system
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -32,11 +30,7 @@ CLUSTER = ("guides/production.md#start-the-cluster", "guides/production.md#check
 SERVICES = ("guides/services.md#join-the-host", "guides/services.md#check")
 APPLICATIONS = tuple(f"guides/applications.md#{each}" for each in ("join-the-host", "configure-the-program", "check"))
 MANY_HOSTS = "guides/services.md#join-many-hosts"
-DOCTOR = "caserver connect ca doctor"
-BUILD = "import sys; from setuptools import build_meta; build_meta.build_wheel(sys.argv[1])"
 PACKAGE = os.environ.get("TEST_PACKAGE")  # from scripts/package-trial, whose hosts have neither Python nor PostgreSQL
-
-Site = dict[str, Host]
 
 
 def install_deb(site: Site) -> None:
@@ -44,22 +38,6 @@ def install_deb(site: Site) -> None:
     for host in site.values():
         shutil.copy(PACKAGE, host.path("/root"))
         host.run(command)
-
-
-def install_wheel(site: Site, source: Path) -> None:
-    """Install a wheel into the shared /opt. The hosts reach no index, so the locked dependencies are copies of ours."""
-    ((create, *_, link),), first = blocks("guides/install.md#with-pip"), site["ca1"]
-    shutil.copytree(ROOT / "caserver", source / "caserver", ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(ROOT / name, source)
-    subprocess.run([sys.executable, "-c", BUILD, "dist"], cwd=source, check=True, capture_output=True)
-    shutil.copy(*source.glob("dist/*.whl"), first.path("/tmp"))  # noqa: S108 - of the host
-    first.run(create)
-    locked = re.findall(r"^([\w.-]+)==", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
-    copy_packages(locked, first.path(f"/opt/caserver/lib/{PYTHON}/site-packages"))
-    first.run("chmod -R a+rX /opt/caserver; /opt/caserver/bin/pip install --no-index /tmp/*.whl")
-    for host in site.values():
-        host.run(link)
 
 
 def wait_until_healthy(host: Host) -> None:
@@ -71,13 +49,6 @@ def wait_until_healthy(host: Host) -> None:
         return (done.returncode == 0 and all(line.startswith("OK") for line in done.stdout.splitlines())) or None
 
     wait_for("a doctor without a warning", is_healthy, within=90)
-
-
-def require_python_of_the_system() -> None:
-    if Path("/usr/bin/python3").resolve().name != PYTHON:
-        pytest.skip(f"/usr/bin/python3 is not {PYTHON}, so it cannot use the packages of this environment")
-    if subprocess.run(["/usr/bin/python3", "-c", "import ensurepip"], capture_output=True, check=False).returncode:
-        pytest.skip("needs Debian's package python3-venv")
 
 
 @pytest.fixture(scope="module")

@@ -5,11 +5,11 @@ import shutil
 
 import pytest
 
-from tests.e2e.production_test import install_wheel, require_python_of_the_system
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.manual import all_compared, blocks, compare, section
 from tests.testkit.processes import hosts, netns
 from tests.testkit.processes.cluster import keygen, wait_for
+from tests.testkit.processes.wheel import install_wheel, require_python_of_the_system
 from tests.testkit.programs.openbao import ROOT_TOKEN, binary
 from tests.testkit.programs.transit import GUIDE, script
 

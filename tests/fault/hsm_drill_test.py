@@ -11,8 +11,7 @@ import pytest
 from caserver.server.node import archive
 from caserver.server.state.machine.codec import decode_state
 from caserver.server.state.machine.revocation import is_unfinished
-from tests.fault.company_root_test import connect_ca, succeeded
-from tests.fault.hsm_test import new_leaf, saved_state
+from tests.testkit.processes.ca_changes import connect_ca, new_leaf, saved_state, succeeded
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, keygen, wait_for
 from tests.testkit.programs import openssl, tokens
 from tests.testkit.programs.examples import hurried

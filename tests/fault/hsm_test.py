@@ -5,22 +5,27 @@ Each change loses its leader, and one server loses its device.
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import shutil
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from http import HTTPStatus
-from itertools import count
 
 import pytest
 from cryptography import x509
 
 from caserver.pki.certificates import load_certificate
-from caserver.server.node import archive
-from caserver.server.state.machine.codec import decode_state
-from tests.fault.company_root_test import HANDSHAKES, PAUSE, Company, change_and_kill_the_leader, connect_ca, succeeded
+from tests.testkit.processes.ca_changes import (
+    HANDSHAKES,
+    PAUSE,
+    Company,
+    answer,
+    change_and_kill_the_leader,
+    connect_ca,
+    new_leaf,
+    saved_state,
+    succeeded,
+)
 from tests.testkit.processes.cluster import CONFIGURATION, SLOW_POLL, Cluster, wait_for
 from tests.testkit.programs import openbao, openssl, softhsm
 from tests.testkit.programs.examples import hurried
@@ -37,18 +42,6 @@ PROTECTED = {"sensitive", "always sensitive", "never extractable", "local"}
 pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "go"))), reason="needs nginx, Go and root"
 )
-_numbers = count()
-
-
-def answer(node, path):
-    reply = node.get(path)
-    if reply.status != HTTPStatus.OK:
-        raise ConnectionError(f"{reply.status} {reply.text}")
-    return reply.json()
-
-
-def new_leaf(node):
-    return answer(node, f"/v1/agent/connect/ca/leaf/new-{next(_numbers)}")
 
 
 @contextmanager
@@ -84,10 +77,6 @@ def problems(node):
     found = [each["Result"] for each in json.loads(done.stdout)["Checks"] if each["Remedy"] and not each["IsWarning"]]
     assert done.returncode == bool(found), done.stdout
     return found
-
-
-def saved_state(cluster):
-    return decode_state(archive.read(io.BytesIO(cluster.leader().get("/v1/snapshot").body))[1])
 
 
 def check_keys(cluster, hsm, *, expected):

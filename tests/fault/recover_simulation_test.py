@@ -10,8 +10,8 @@ from caserver.server.raft.ports import Committed
 from caserver.server.raft.storage.data_dir import Marker
 from caserver.server.raft.storage.file_names import MARKER_FILE
 from caserver.server.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
-from tests.fault.raft_simulation_test import Chaos
 from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.raft_chaos import Chaos
 from tests.testkit.rigs.raftlab import KEYRING, Lab, Register
 
 KEYS = KEYRING.file_keys(EXPORT)

@@ -15,8 +15,8 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.snapshots import Backups
 from caserver.server.state.stored.model import RESTORE_IDLE, CAState
-from tests.contract.world import KEYRING, World, running
-from tests.features.backups.api_test import ANOTHER_ROOT, change
+from tests.testkit.api.backups import ANOTHER_ROOT, change
+from tests.testkit.api.world import KEYRING, World, running
 from tests.testkit.doubles.fakes import FakeLog, settle
 
 PIECE = 4000  # characters of one command: two pieces

@@ -12,8 +12,8 @@ from caserver.server.keys.seals import ConfigurationSeals
 from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.stored import model
 from caserver.server.state.stored.model import Index
-from tests.contract.acl_world import get, guarded
-from tests.contract.world import KEYRING, running
+from tests.testkit.api.acl_world import get, guarded
+from tests.testkit.api.world import KEYRING, running
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.scripted import scripted_server
 

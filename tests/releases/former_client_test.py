@@ -8,8 +8,8 @@ import pytest
 
 import caserver.client
 from caserver.client import Client, ClientSettings
-from tests.contract.acl_world import MASTER, guarded
-from tests.contract.world import running
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.world import running
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.processes.cluster import ROOT
 

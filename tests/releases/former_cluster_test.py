@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.contract.world import START, running
+from tests.testkit.api.world import START, running
 
 LEAF = "/v1/agent/connect/ca/leaf/web"
 

@@ -16,9 +16,9 @@ from caserver.client.renewal import Renewals
 from caserver.client.trust import Root, Shown, fingerprint, followed
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe
-from tests.features.logins.client_test import Cluster
 from tests.releases import interface
 from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, leaf, order, root
+from tests.testkit.client.logins import Cluster
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.keys import key_pem
 

@@ -9,7 +9,7 @@ from caserver.cli.frame.flags import UsageError
 from caserver.common.settings.document import parse_hcl, read
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.interfaces import expand
-from tests.unit.server.config.interfaces_test import MACHINE
+from tests.testkit.builders.server_configs import MACHINE
 
 FORMER, NEW = "limits { http_strangers_per_second = 7 }", "limits { http_unauthenticated_per_second = 8 }"
 

@@ -135,7 +135,7 @@ def _keys(value):
 
 async def _answers():
     """Return what the OpenAPI document does not describe: the free mappings of an agent, and headers."""
-    from tests.contract.world import running
+    from tests.testkit.api.world import running
 
     async with running() as world:
         agent = json.loads((await world.fetch("GET", "/v1/agent/self")).text)

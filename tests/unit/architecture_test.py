@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
-PACKAGE = ROOT / "caserver"
+from tests.testkit.judges.imports import PACKAGE, ROOT, dotted, imports, within
+
 LINES_MAX = 600
 DECISIONS_MAX = 20  # in one function, with conditional expressions, comprehensions, "and" and "or"
 EXPORTS_MAX = 8  # names that a package's __init__ offers
@@ -137,32 +137,6 @@ AMBIENT_ATTRIBUTES = {
     "asyncio": {"to_thread"},
 }
 AMBIENT_METHODS = {"run_in_executor"}
-
-
-def within(name: str, package: str) -> bool:
-    return name == package or name.startswith(package + ".")
-
-
-def imports(nodes: Sequence[ast.AST]) -> Iterator[str]:
-    """Yield the dotted names that a file imports, also inside functions; ``from a import b`` counts as ``a.b`` and ``a``."""
-    for node in nodes:
-        if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, "relative imports hide where a name lives"
-            assert node.module is not None
-            for alias in node.names:
-                yield f"{node.module}.{alias.name}"
-
-
-def dotted(node: ast.expr) -> str:
-    """Return an attribute chain as text, such as ``datetime.datetime.now``, or an empty text."""
-    if isinstance(node, ast.Name):
-        return node.id
-    if isinstance(node, ast.Attribute):
-        before = dotted(node.value)
-        return f"{before}.{node.attr}" if before else ""
-    return ""
 
 
 def ambient_uses(nodes: Sequence[ast.AST]) -> Iterator[str]:

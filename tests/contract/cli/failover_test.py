@@ -14,8 +14,9 @@ from caserver.cli.calls.failover import OneServer
 from caserver.cli.frame.waiting import pause
 from caserver.client import ClientSettings
 from caserver.client.connection import Kept
-from tests.contract.acl_world import MASTER, guarded, made_token
+from tests.testkit.api.acl_world import guarded, made_token
 from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.cli.at_leader import shell
 from tests.testkit.doubles.scripted import scripted_server
 
 
@@ -47,10 +48,6 @@ async def dying(world, *, passed=0):
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         yield "{}:{}".format(*server.sockets[0].getsockname())
-
-
-def shell(*servers):
-    return {"CONSUL_HTTP_ADDR": servers[0], "CASERVER_HTTP_SERVERS": ",".join(servers), "CONSUL_HTTP_TOKEN": MASTER}
 
 
 async def run(world, first, command):

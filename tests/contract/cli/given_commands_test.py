@@ -15,7 +15,7 @@ from caserver.common.join_string import MachineString
 from caserver.common.programs import read_command
 from caserver.common.text.values import Misread
 from caserver.host.workload.commands import Commands, execute
-from tests.contract.cli.install_test import WEB, System
+from tests.testkit.cli.installing import WEB, System
 
 AGENT = "workload -once -http-addr=127.0.0.1:1 -service=web -out=web -state-dir=state"
 TAKERS = {

@@ -1,6 +1,5 @@
 """``caserver init`` writes a cluster that runs, or nothing."""
 
-import json
 import shlex
 import shutil
 import stat
@@ -14,22 +13,10 @@ from cryptography import x509
 
 from caserver.cli import main
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, has_ipv6
-from caserver.server.config.agent_config import AgentConfig
+from tests.testkit.cli.init_folders import PORTS, contents, initialized, loaded, sourced
 from tests.testkit.processes.cluster import agent_command, free_ports, keygen, wait_for
 
-PORTS = ("http", "https", "server", "forward")
 NEW_CA = ("-domain=Mesh.Internal.", "-trust-domain=example.org")
-
-
-def loaded(folder):
-    return AgentConfig.load([str(folder / "agent.hcl")], flags={}, environ={}, hostname="other")
-
-
-def sourced(out, program="sh"):
-    shell = subprocess.run(
-        [program, "-euc", '. "$0"; env -0', out / "admin.env"], env={}, capture_output=True, check=True
-    )
-    return dict(each.split("=", 1) for each in shell.stdout.decode().split("\0") if each)
 
 
 @pytest.mark.slow
@@ -57,19 +44,6 @@ def test_the_servers_run_in_place_from_moved_folders(count, tmp_path, capsys):
 
     assert "403" in capsys.readouterr().err
     assert (tmp_path / "ca1/audit.log").read_text()
-
-
-def initialized(capsys, out, *words):
-    """Run init with -format=json; return the document, which must name each new file and have no secret."""
-    before = {each: each.read_bytes() for each in out.rglob("*") if each.is_file()}
-    assert main(["init", "-format=json", f"-out={out}", *words], {}) == 0
-    printed = capsys.readouterr().out
-    found = json.loads(printed)
-    changed = [each for each in out.rglob("*") if each.is_file() and before.get(each) != each.read_bytes()]
-    assert (found["Changed"], found["Directory"], found["Written"]) == (True, str(out), sorted(map(str, changed)))
-    for each in (*out.rglob("cluster_secret"), out / "management.token"):
-        assert each.read_text().strip() not in printed
-    return found
 
 
 def test_json_has_the_servers_and_the_next_commands(tmp_path, capsys):
@@ -217,10 +191,6 @@ def cluster(tmp_path, capsys):
     assert main(["init", f"-out={tmp_path}/cluster", *settings, "ca1=192.0.2.1", "ca2=192.0.2.2"], {}) == 0
     capsys.readouterr()
     return tmp_path / "cluster"
-
-
-def contents(directory):
-    return {each: each.is_file() and each.read_bytes() for each in directory.rglob("*")}
 
 
 def test_further_servers_get_the_settings_of_the_cluster_and_no_token(cluster, capsys):

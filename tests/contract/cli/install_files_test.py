@@ -23,15 +23,14 @@ from caserver.common.settings.document import read
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring, decode_secret
-from tests.contract.acl_world import guarded
-from tests.contract.cli import uninstall_test
-from tests.contract.cli.init_test import PORTS
-from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit
-from tests.contract.cli.uninstall_test import left
+from tests.testkit.api.acl_world import guarded
+from tests.testkit.cli import installing
+from tests.testkit.cli.init_folders import PORTS
+from tests.testkit.cli.installing import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit, left
 from tests.testkit.processes.cluster import free_ports
 
-admin, folder, join_flag = uninstall_test.admin, uninstall_test.folder, uninstall_test.join_flag
-server, system = uninstall_test.server, uninstall_test.system
+admin, folder, join_flag = installing.admin, installing.folder, installing.join_flag
+server, system = installing.server, installing.system
 HSM = f"{UNIT}.d/hsm.conf"
 
 

@@ -9,13 +9,13 @@ import pytest
 
 from caserver.client import Client, ClientSettings
 from caserver.common.settings.document import read
-from tests.contract.cli import install_test
-from tests.contract.cli.install_test import FAR_NAME, WEB, WORKLOAD
+from tests.testkit.cli import installing
+from tests.testkit.cli.installing import FAR_NAME, WEB, WORKLOAD
 from tests.testkit.doubles.forward_proxy import forward_proxy
 from tests.testkit.processes.cluster import run_cli
 
 pytestmark = pytest.mark.slow
-admin, join_flag, system = install_test.admin, install_test.join_flag, install_test.system
+admin, join_flag, system = installing.admin, installing.join_flag, installing.system
 VARIABLES = "etc/systemd/system/caserver-workload.service.d/proxy.env"
 
 

@@ -14,29 +14,23 @@ from caserver.common.text.fields import Secret
 from caserver.host.workload.ownership import issued_files
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import load_private_key, pkcs8_pem, sec1_pem
-from tests.contract.acl_world import MASTER, guarded
-from tests.features.backups.api_test import CONSULS
-from tests.features.hosts import commands_test as hosts_test
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.backups import CONSULS
 from tests.testkit.builders import mesh
+from tests.testkit.cli import at_leader
+from tests.testkit.cli.at_leader import address
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.doubles.users import believing_to_be
+from tests.testkit.file_attributes import has_attributes
 from tests.testkit.keys import key_pem, private_key
 
-world, run = hosts_test.world, hosts_test.run
+world, run = at_leader.world, at_leader.run
 ROOT_KEY, ROOT = key_pem("ec-256"), mesh.root("ec-256")
 TOKEN = "acl token create -service-identity=web"
 
 
 def kept(directory):
     return {each.name: each.read_text() for each in directory.glob("*.kept-*")}
-
-
-def has_attributes(directory):
-    try:
-        os.setxattr(directory, "user.test", b"")
-    except OSError:
-        return False
-    return True
 
 
 async def test_a_leaf_replaces_a_leaf_and_its_key_also_after_a_script_has_joined_them(run, tmp_path):
@@ -242,7 +236,7 @@ async def test_a_snapshot_of_consul_stays(run, tmp_path):
 
 async def test_a_token_replaces_none_of_another_cluster_or_with_other_permissions(run, tmp_path):
     async with guarded(cluster_id=str(uuid.uuid4()), seed=2) as other:
-        await run(f"{TOKEN} -out={tmp_path}/token -http-addr={hosts_test.address(other)}")
+        await run(f"{TOKEN} -out={tmp_path}/token -http-addr={address(other)}")
     texts = []
     for flags in ("-service-identity=web", "-service-identity=db", "-service-identity=db -expires-ttl=1h"):
         texts.append((tmp_path / "token").read_text())

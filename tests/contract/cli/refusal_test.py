@@ -5,7 +5,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from tests.contract.cli.failover_test import shell
+from tests.testkit.cli.at_leader import shell
 from tests.testkit.doubles.scripted import scripted_server
 
 ROOTS, NO_ROOT = "/v1/connect/ca/roots", "no first root yet"

@@ -12,7 +12,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import redirect_stderr, redirect_stdout
 from glob import glob
 from pathlib import Path
-from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
@@ -24,15 +23,14 @@ from caserver.client import Client, ClientError, ClientSettings
 from caserver.commands import with_short_names
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
-from tests.contract.acl_world import MASTER, UNKNOWN, guarded, made_token, put
-from tests.contract.world import World
+from tests.testkit.api.acl_world import MASTER, UNKNOWN, guarded, made_token, put
+from tests.testkit.api.world import World
+from tests.testkit.cli.scripted_answers import EARLIER, LATER, NOW, Capture, answered, host
 from tests.testkit.doubles.screen import screen
 from tests.testkit.doubles.scripted import scripted_server
 
-Capture = pytest.CaptureFixture[str]
 HOSTILE = "acl host list\x1b[2J\nforged " + "x" * 150
 SHOWN = r"acl host list\u001b[2J\nforged"
-NOW, EARLIER, LATER = (f"2026-11-23T{each}:00Z" for each in ("11:57", "09:00", "13:00"))  # the server says 12:00
 
 
 async def run(world: World, capsys: Capture, line: str, *, token: str = MASTER, code: int = 0) -> tuple[str, str]:
@@ -43,19 +41,6 @@ async def run(world: World, capsys: Capture, line: str, *, token: str = MASTER, 
     out, err = capsys.readouterr()
     assert found == code, err
     return out, err
-
-
-def answered(capsys: Capture, line: str, *documents: object) -> tuple[str, list[str]]:
-    """Return the output of a command that gets these answers, and its requests."""
-    with scripted_server() as server:
-        server.answers_in_turn(*map(json.dumps, documents))
-        main([*line.split(), f"-http-addr={server.address}"], {})
-    return capsys.readouterr().out, [f"{each.method} {each.target}" for each in server.asked]
-
-
-def host(start: str, name: str, **members: Any) -> dict[str, Any]:
-    usual = {"Description": "", "Services": ["web"], "Joined": True, "CreateTime": EARLIER, "LastProofTime": NOW}
-    return {"ID": start.ljust(36, "0"), "Name": name, **usual, **members}
 
 
 def test_hosts_are_sorted_by_failure_and_name_and_have_their_state_in_a_word(capsys: Capture) -> None:

@@ -12,13 +12,13 @@ from caserver.cli.frame.flags import Kind
 from caserver.client.client import ClientSettings
 from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import read_settings
-from tests.contract.world import running
+from tests.testkit.api.world import running
 from tests.testkit.builders.mesh import DATACENTER, TRUST_DOMAIN
+from tests.testkit.client.feeds import feeding, leaves
 from tests.testkit.doubles.fake_ca import FakeCA
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.processes.cluster import wait_for
-from tests.unit.client.feed_test import feeding, leaves
 
 WEB = "spiffe://us.test/ns/default/dc/dc1/svc/web"
 COMMANDS = (

@@ -1,4 +1,4 @@
-"""``caserver uninstall`` on the model of a machine of ``install_test.py``."""
+"""``caserver uninstall`` on the model of a machine."""
 
 import fcntl
 import json
@@ -9,36 +9,13 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.frame.flags import CommandFailed, UsageError
-from tests.contract.cli import install_test
-from tests.contract.cli.install_test import AGENT, SECRET, UNIT, WEB, WORKLOAD, edit, marker, reported
+from tests.testkit.cli import installing
+from tests.testkit.cli.installing import AGENT, SECRET, STORED, UNIT, WEB, WORKLOAD, edit, left, reported
 
-admin, folder, join_flag, system = install_test.admin, install_test.folder, install_test.join_flag, install_test.system
-STORED = {
-    AGENT,
-    SECRET,
-    "var/lib/caserver/node.json",
-    "var/lib/caserver-backups/1.snap",
-    "var/log/caserver/audit.log",
-    "etc/default/caserver",
-    f"{UNIT}.d/override.conf",
-}
+server = installing.server
+
+admin, folder, join_flag, system = installing.admin, installing.folder, installing.join_flag, installing.system
 HOST = {WORKLOAD, "var/lib/caserver-workload/host.key", "var/lib/caserver-workload/joined.json"}
-
-
-@pytest.fixture
-def server(system, folder, capsys):
-    """A machine whose server has run."""
-    system.server(folder)
-    for name in STORED - {AGENT, SECRET}:
-        system.write(name, marker("ca1", system.text(SECRET)) if name.endswith("node.json") else "")
-    capsys.readouterr()
-    return system
-
-
-def left(system):
-    """Return the names of all files, but for those of the kernel."""
-    files = {str(each.relative_to(system.root)) for each, content in system.files().items() if content}
-    return files - {"proc/self/mounts"}
 
 
 def test_the_server_stops_and_all_its_data_stays_for_the_next_install(server, folder, capsys):

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from caserver.cli import main
 from caserver.cli.printers.output import as_json, table
-from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.world import World
+from tests.testkit.api.acl_world import MASTER, get, guarded, put
+from tests.testkit.api.world import World
 from tests.testkit.doubles.scripted import scripted_server
 
 TEXT = "Köln\x1b[2J\nID: forged\r\x7f\x9b\u202e\u2028"

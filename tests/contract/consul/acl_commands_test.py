@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from tests.contract.acl_world import guarded
 from tests.contract.recordings import COMMANDS
+from tests.testkit.api.acl_world import guarded
 
 NAMES = sorted(name for name in COMMANDS if "-acl-" in name)
 

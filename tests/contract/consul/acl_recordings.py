@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.contract.acl_world import MASTER, made_token, put
-from tests.contract.world import World
+from tests.testkit.api.acl_world import MASTER, made_token, put
+from tests.testkit.api.world import World
 
 # Part of a recording's name -> rules of the token in the recorded request.
 RULES = {

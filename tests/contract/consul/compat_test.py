@@ -10,7 +10,7 @@ import pytest
 from consul import Consul  # type: ignore[import-untyped]
 from consul.exceptions import ACLPermissionDenied, BadRequest  # type: ignore[import-untyped]
 
-from tests.contract.acl_world import MASTER
+from tests.testkit.api.acl_world import MASTER
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, Node
 

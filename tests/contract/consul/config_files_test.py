@@ -13,10 +13,10 @@ from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.providers.builtin.factory import initial_root_faults
 from tests.contract.consul.differences import file_difference
-from tests.contract.consul.replay_test import assert_same_shape
 from tests.contract.recordings import FILES, in_scope
-from tests.contract.world import CLUSTER_ID, running
+from tests.testkit.api.world import CLUSTER_ID, running
 from tests.testkit.builders.formats import parse_initial
+from tests.testkit.judges.consul_shapes import assert_same_shape
 
 PATHS = {
     "roots": "/v1/connect/ca/roots",

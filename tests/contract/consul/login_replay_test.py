@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.contract.acl_world import MASTER, guarded, put
 from tests.contract.consul.differences import LOGIN_DIFFERENCES, difference
 from tests.contract.recordings import DATA, Recording
-from tests.contract.world import Response, World
+from tests.testkit.api.acl_world import MASTER, guarded, put
+from tests.testkit.api.world import Response, World
 from tests.testkit.builders import jwts
 
 METHOD, RULE = "/v1/acl/auth-method", "/v1/acl/binding-rule"

@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 
 from caserver.pki.operator_root import cluster_id_of_root
-from tests.contract.acl_world import ON
 from tests.contract.consul.acl_recordings import grant
 from tests.contract.consul.differences import OWN_HEADERS, Difference, difference
 from tests.contract.recordings import REQUESTS, in_scope
-from tests.contract.world import CLUSTER_ID, Response, World, running
+from tests.testkit.api.acl_world import ON
+from tests.testkit.api.world import CLUSTER_ID, Response, World, running
+from tests.testkit.judges.consul_shapes import CONFIGURATION, assert_same_shape
 from tests.testkit.keys import key_pem
 
-CONFIGURATION = "/v1/connect/ca/configuration"
 NEVER_COMPARED = {"Date", "Connection"}
 OWN_VALUES = {"X-Consul-Index", "Age", "Content-Length", "X-Consul-Lastcontact"}
 VIRTUAL_SECONDS = 12.0  # enough for every wait of the recordings
@@ -179,29 +179,6 @@ def assert_same_headers(recording: dict[str, Any], answered: Response, expected:
             assert (name, found[name]) == (name, value)
     if recording["request"]["method"] != "HEAD" and not streamed:
         assert int(found["Content-Length"]) == len(answered.body)
-
-
-# Parts of /v1/agent/self without the values that only Consul has: gossip, DNS, checks and runtime.
-CONSUL_ONLY = ("$.DebugConfig", "$.Member.Tags", "$.Stats")
-
-
-def assert_same_shape(expected: Any, found: Any, where: str = "$") -> None:
-    """Assert the same names in the same order, with values of the same types."""
-    if expected is None or found is None:
-        assert found is None or where.endswith(".IntermediateCerts"), where
-        return
-    assert _json_type(found) is _json_type(expected), where
-    if isinstance(expected, dict):
-        names = [name for name in expected if name in found or not where.startswith(CONSUL_ONLY)]
-        assert list(found) == names, where
-        for key in names:
-            assert_same_shape(expected[key], found[key], f"{where}.{key}")
-    elif isinstance(expected, list) and expected and found:
-        assert_same_shape(expected[0], found[0], f"{where}[0]")
-
-
-def _json_type(value: Any) -> type:
-    return float if type(value) is int else type(value)
 
 
 def assert_same_body(recording: dict[str, Any], answered: Response, expected: Difference | None) -> None:

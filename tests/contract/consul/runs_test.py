@@ -9,9 +9,9 @@ from datetime import timedelta
 from typing import Any
 
 from caserver.pki.certificates import describe
-from tests.contract.consul.replay_test import CONFIGURATION, assert_same_shape
 from tests.contract.recordings import RUNS
-from tests.contract.world import CLUSTER_ID, Response, World, running
+from tests.testkit.api.world import CLUSTER_ID, Response, World, running
+from tests.testkit.judges.consul_shapes import CONFIGURATION, assert_same_shape
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import operator_root, split_chain
 

@@ -17,11 +17,11 @@ from caserver.pki.paths import go_warnings
 from caserver.pki.proof import java_refusal
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import InstallChain, MakeCSR
-from tests.contract.pki.verifiers_test import Question, go_errors, java_errors, needs_go, needs_java
 from tests.testkit.builders import mesh
 from tests.testkit.builders.company_chains import Chains
 from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN
 from tests.testkit.keys import private_key
+from tests.testkit.programs.verifiers import Question, go_errors, java_errors, needs_go, needs_java
 from tests.testkit.rigs import nodes
 from tests.testkit.seeds import seeded
 

@@ -11,14 +11,14 @@ from caserver.pki.csr import make_csr
 from caserver.pki.spiffe import ServiceID
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.node_identity import NodeIdentity
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import read
-from tests.contract.server.providers.vault.rotation_test import leading
-from tests.features.pods.api_test import pod, sign
 from tests.features.post_quantum.rig import CA, MLDSA, able_fleet, configure
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.pods import pod, sign
+from tests.testkit.api.revoking import read
 from tests.testkit.keys import private_key
 from tests.testkit.programs.openbao import unique
 from tests.testkit.rigs.nodes import KEYRING, split_chain
+from tests.testkit.rigs.vault_leader import leading
 
 pytestmark = pytest.mark.slow
 

@@ -16,9 +16,8 @@ from caserver.pki import certificates, keys
 from caserver.pki.name_constraints import permits_domain
 from caserver.pki.proof import Cell, Credentials, prove
 from tests.testkit.builders import mesh
-from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, crossed, root, special_root
 from tests.testkit.keys import private_key
-from tests.unit.pki.chain_test import special_root
 
 KEY = keys.pkcs8_pem(private_key(mesh.LEAF_KEY))
 CA_KEYS = ("ec-224", "ec-256", "ec-384", "ec-521", "rsa-2048")

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import base64
-import json
 import random
-import shutil
 import subprocess
 from dataclasses import dataclass
 from datetime import timedelta
@@ -20,37 +17,30 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
-from caserver.pki import keys
 from caserver.pki.certificates import (
     LEAF_KEY_USAGE,
     ROOT_KEY_USAGE,
     intermediate_common_name,
-    load_certificate,
     root_common_name,
     to_pem,
 )
 from caserver.pki.leaf_der import LeafSigner
-from caserver.pki.paths import leaf_refusal
-from caserver.pki.proof import Cell, Credentials, java_refusal, prove
+from caserver.pki.proof import java_refusal
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import InstallChain, MakeCSR, RotateRoot, UndoRotation
 from tests.testkit.builders import mesh
 from tests.testkit.builders.company import Company
-from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN
-from tests.testkit.keys import key_pem, private_key
+from tests.testkit.builders.mesh import NOW, TRUST_DOMAIN, special_root
+from tests.testkit.keys import key_pem
 from tests.testkit.programs import openssl
+from tests.testkit.programs.verifiers import Question, go_errors, java_errors, needs_go, needs_java
 from tests.testkit.rigs.nodes import DAY, leading_node, split_chain
 from tests.testkit.seeds import seeded
-from tests.unit.pki.chain_test import special_root
 
 pytestmark = pytest.mark.slow
 
-needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="go is not installed")
-needs_java = pytest.mark.skipif(shutil.which("javac") is None, reason="the JDK is not installed")
 
 HIERARCHIES = 150
-AT = int(NOW.timestamp())
-KEY = keys.pkcs8_pem(private_key(mesh.LEAF_KEY))
 URI, DNS, MAIL, IP = x509.UniformResourceIdentifier, x509.DNSName, x509.RFC822Name, x509.IPAddress
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 SUBTREES = [
@@ -82,20 +72,6 @@ class Authority:
     name: str
     key: ec.EllipticCurvePrivateKey
     extensions: list[tuple[x509.ExtensionType, bool]]
-
-
-@dataclass
-class Question:
-    chain: list[str]
-    roots: list[str]
-    at: int = AT  # not for Go
-
-    def proof(self) -> list[str]:
-        return prove([Cell("leaf", Credentials("".join(self.chain), KEY), tuple(self.roots))], NOW)
-
-    def by_rules(self) -> str | None:
-        leaf, *chain = map(load_certificate, self.chain)
-        return leaf_refusal(leaf, chain, [*map(load_certificate, self.roots)])
 
 
 def authority(chance: random.Random, name: str, oddness: float) -> Authority:
@@ -156,23 +132,6 @@ def hierarchy(chance: random.Random) -> list[Question]:
     chain.insert(0, LeafSigner(certify(issuer, active), issuer.key).sign(order))
     pems = [certify(each, each) for each in roots]
     return [Question(chain, list(bundle)) for bundle in dict.fromkeys(((pems[0],), (chance.choice(pems),), (*pems,)))]
-
-
-def go_errors(questions: list[Question], at: int = AT) -> list[str]:
-    asked = json.dumps([{"Chain": each.chain, "Roots": each.roots, "At": at} for each in questions])
-    program = Path(__file__).with_name("verify.go")
-    return json.loads(
-        subprocess.run(["go", "run", program], input=asked, stdout=subprocess.PIPE, text=True, check=True).stdout
-    )
-
-
-def java_errors(questions: list[Question]) -> list[str]:
-    def packed(pems: list[str]) -> str:
-        return base64.b64encode("".join(pems).encode()).decode()
-
-    asked = "".join(f"{each.at} {packed(each.chain)} {packed(each.roots)}\n" for each in questions)
-    command = ["java", "-XX:TieredStopAtLevel=1", Path(__file__).with_name("Verify.java")]
-    return subprocess.run(command, input=asked, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
 
 
 def openssl_accepts(question: Question, directory: Path) -> bool:

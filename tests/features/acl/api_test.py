@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from tests.contract.acl_world import (
+from tests.testkit.api.acl_world import (
     MASTER,
     ON,
     UNKNOWN,
@@ -24,7 +24,7 @@ from tests.contract.acl_world import (
     put,
     stored_by,
 )
-from tests.contract.world import CLUSTER_ID, World, running
+from tests.testkit.api.world import CLUSTER_ID, World, running
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.rigs.nodes import csr_for
 

@@ -1,8 +1,8 @@
 """The summaries in ``/v1/operator/audit``: who may read them, and that they cannot mislead."""
 
-from tests.contract.acl_world import MASTER, get, guarded, made_token, put, secret_of
-from tests.contract.revoking import REVOKE, read
-from tests.features.hosts.api_test import made
+from tests.testkit.api.acl_world import MASTER, get, guarded, made_token, put, secret_of
+from tests.testkit.api.hosts import made
+from tests.testkit.api.revoking import REVOKE, read
 
 
 async def entries(world, token=MASTER):

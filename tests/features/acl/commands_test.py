@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from caserver.cli import main
-from tests.testkit.doubles.scripted import Scripted, scripted_server
+from tests.testkit.cli.scripted_answers import Session
+from tests.testkit.doubles.scripted import scripted_server
 
 ACCESSOR = "b6b856da-5193-4e78-845a-7d61ca8371ba"
 POLICY = "c01a1f82-44be-41b0-a686-685fb6e0f485"
@@ -54,27 +54,6 @@ Datacenters:
 Rules:
 service "web" {{ policy = "write" }}
 """  # noqa: W291 - Consul's layout
-
-
-class Session:
-    """Runs commands against a server with scripted answers."""
-
-    def __init__(self, server: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
-        self.server = server
-        self._capsys = capsys
-
-    def run(self, *words: str, answers: tuple[object, ...] = (), environ: dict[str, str] | None = None) -> int:
-        self.server.answers_in_turn(*map(json.dumps, answers))
-        self.code = main(["acl", *words, f"-http-addr={self.server.address}"], environ or {})
-        self.out, self.err = self._capsys.readouterr()
-        return self.code
-
-    def sent(self, number: int = -1) -> Any:
-        return json.loads(self.server.asked[number].body)
-
-    @property
-    def targets(self) -> list[str]:
-        return [f"{each.method} {each.target}" for each in self.server.asked]
 
 
 @pytest.fixture

@@ -16,9 +16,9 @@ from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from caserver.server.state.stored.commands import BeginChange, DeleteToken
 from caserver.server.state.stored.model import HOUR
 from caserver.server.state.stored.sealed import Sealed
-from tests.contract.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
-from tests.contract.world import Response, World, running
-from tests.features.backups.api_test import PATH, save, unchunked, until
+from tests.testkit.api.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
+from tests.testkit.api.backups import PATH, save, unchunked, until
+from tests.testkit.api.world import Response, World, running
 from tests.testkit.builders.states import restores
 
 MANAGEMENT = [{"Name": "global-management"}]

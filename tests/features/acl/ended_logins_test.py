@@ -1,15 +1,14 @@
 """``acl token delete-logins``: no token outlives the binding rule or the key that a thief has added."""
 
-from tests.contract.acl_world import get, made_token, put
-from tests.contract.revoking import read
-from tests.features.acl import review_test
-from tests.features.acl.review_test import joined
-from tests.features.hosts.api_test import KEY, join, proof
-from tests.features.logins import api_test as logins_test
-from tests.features.logins.api_test import LEAF, RULE, token_of
+from tests.testkit.api import logging_in
+from tests.testkit.api.acl_world import get, made_token, put
+from tests.testkit.api.hosts import KEY, join, proof
+from tests.testkit.api.logging_in import LEAF, RULE, token_of
+from tests.testkit.api.revoking import joined, read
+from tests.testkit.cli import at_leader
 from tests.testkit.manual import blocks
 
-world, run = logins_test.world, review_test.run
+world, run = logging_in.world, at_leader.run
 
 END = "acl token delete-logins"
 

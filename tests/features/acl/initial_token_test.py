@@ -12,8 +12,8 @@ from caserver.server.internode.releases import Release
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.replication.log import submit
 from caserver.server.state.stored.commands import RaiseLevel
-from tests.contract.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
-from tests.contract.world import KEYRING
+from tests.testkit.api.acl_world import MASTER, ON, bootstrap, get, guarded, made_token, put
+from tests.testkit.api.world import KEYRING
 from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.rigs.assembled import agent_settings, assembled
 

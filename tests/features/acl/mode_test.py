@@ -12,9 +12,9 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.operations.acl import ModeStored, OfferACLMode
 from caserver.server.state.stored.acl import ACLMode
-from tests.contract.acl_world import MASTER, UNKNOWN, bootstrap, get, guarded, made_token, put
-from tests.contract.world import World, running
-from tests.features.backups.api_test import until
+from tests.testkit.api.acl_world import MASTER, UNKNOWN, bootstrap, get, guarded, made_token, put
+from tests.testkit.api.backups import until
+from tests.testkit.api.world import World, running
 
 MODE = "/v1/acl/mode"
 TOKENS = "/v1/acl/tokens"

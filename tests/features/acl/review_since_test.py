@@ -7,16 +7,15 @@ from datetime import timedelta, timezone
 import pytest
 
 from caserver.server.internode.releases import Release
-from tests.contract.acl_world import get, made_token, put
-from tests.contract.revoking import read
-from tests.features.acl import review_test
-from tests.features.acl.review_test import joined
-from tests.features.hosts.api_test import OTHER_KEY, join, proof
-from tests.features.logins.api_test import set_up, token_of
+from tests.testkit.api.acl_world import get, made_token, put
+from tests.testkit.api.hosts import OTHER_KEY, join, proof
+from tests.testkit.api.logging_in import set_up, token_of
+from tests.testkit.api.revoking import joined, read
 from tests.testkit.builders import jwts
+from tests.testkit.cli import at_leader, with_partners
 from tests.testkit.doubles.partners import Domain
 
-net, world, run = review_test.net, review_test.world, review_test.run
+net, world, run = with_partners.net, with_partners.world, at_leader.run
 
 MINUTE = 60
 

@@ -8,21 +8,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.cli import main
 from caserver.cli.access.management import ANONYMOUS
-from tests.contract.acl_world import MASTER, get, made_token, put
-from tests.contract.revoking import read
-from tests.features.federation import commands_test as federation_test
-from tests.features.hosts import commands_test as hosts_test
-from tests.features.hosts.api_test import KEY, OTHER_KEY, join, made, proof
+from tests.testkit.api.acl_world import MASTER, get, made_token, put
+from tests.testkit.api.hosts import KEY, OTHER_KEY
+from tests.testkit.api.revoking import joined, read
+from tests.testkit.cli import at_leader, with_partners
+from tests.testkit.cli.at_leader import address
 
-net, world, run = federation_test.net, federation_test.world, hosts_test.run
+net, world, run = with_partners.net, with_partners.world, at_leader.run
 
 GLOBAL = [{"Name": "global-management"}]
-
-
-async def joined(world, name, key=KEY):
-    """Return the ID of a new host, and its token."""
-    host = await made(world, "web", HostName=name)
-    return host["ID"], read(await join(world, proof(world, key), host["JoinToken"]))
 
 
 async def test_the_review_is_short_and_begins_with_every_kind_of_management_token(net, world, run):
@@ -72,7 +66,7 @@ async def test_a_wrong_time_is_refused(run, since, says):
 
 async def test_the_review_warns_only_once_of_an_ignored_token(world, tmp_path, capsys):
     (file := tmp_path / "token").write_text(MASTER)
-    words = ["review", f"-http-addr={hosts_test.address(world)}", f"-token-file={file}", "-token=other"]
+    words = ["review", f"-http-addr={address(world)}", f"-token-file={file}", "-token=other"]
 
     assert await asyncio.to_thread(main, words, {}) == 0
 

@@ -12,9 +12,9 @@ import pytest_asyncio
 from caserver.server.api.http.pace import BURST
 from caserver.server.api.serving.server import ApiServer, Listener
 from caserver.server.state.machine.codec import encode_state
-from tests.contract.acl_world import MASTER, UNKNOWN, guarded
-from tests.contract.server.api.routes.acl_table_test import LINES
-from tests.contract.world import Response, World, closed, parsed, running
+from tests.testkit.api.acl_world import MASTER, UNKNOWN, guarded
+from tests.testkit.api.permissions import LINES
+from tests.testkit.api.world import Response, World, closed, parsed, running
 
 ROOTS = "/v1/connect/ca/roots"
 SIGN = "/v1/connect/ca/sign"

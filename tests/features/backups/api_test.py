@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-from collections.abc import AsyncIterator, Callable, Mapping
-from pathlib import Path
+from collections.abc import AsyncIterator
 
 import pytest
 from immutables import Map
@@ -20,14 +19,12 @@ from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed
-from tests.contract.world import KEYRING, START, Response, World, running
+from tests.testkit.api.backups import ANOTHER_ROOT, CONSULS, PATH, change, save, unchunked, until
+from tests.testkit.api.world import KEYRING, START, Response, World, running
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for
 
-PATH = "/v1/snapshot"
-CONSULS = Path(__file__).parents[2] / "contract" / "data" / "consul-snapshot.tgz"
 HOUR_OF_LEAVES = {"Provider": "consul", "Config": {"LeafCertTTL": "24h"}}
-ANOTHER_ROOT = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
 
 
 @pytest.fixture(params=["n1", "n2"], ids=["leader", "follower"])
@@ -42,39 +39,13 @@ async def leader() -> AsyncIterator[World]:
         yield found
 
 
-async def save(world: World, query: str = "") -> Response:
-    answer = await world.fetch("GET", PATH + query)
-    assert answer.status == 200, answer.text
-    return Response(answer.status, answer.headers, unchunked(answer.body))
-
-
-def unchunked(body: bytes) -> bytes:
-    found, rest = b"", body
-    while rest:
-        size, _, rest = rest.partition(b"\r\n")
-        found += rest[: int(size, 16)]
-        rest = rest[int(size, 16) + 2 :]
-    return found
-
-
 async def restore(world: World, data: bytes, query: str = "") -> Response:
     return await world.fetch("PUT", PATH + query, body=data)
-
-
-async def change(world: World, body: Mapping[str, object]) -> None:
-    answer = await world.fetch("PUT", "/v1/connect/ca/configuration", body=json.dumps(body).encode())
-    assert answer.status == 200, answer.text
 
 
 async def configuration(world: World) -> dict[str, object]:
     found: dict[str, object] = json.loads((await world.fetch("GET", "/v1/connect/ca/configuration")).body)
     return found
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    """Wait for a condition that has no event."""
-    while not holds():  # noqa: ASYNC110 - see above
-        await asyncio.sleep(0.01)
 
 
 def archived(state: CAState, keyring: Keyring = KEYRING, *, seal: Sealed | None = None) -> bytes:

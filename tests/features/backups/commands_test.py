@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
+from tests.testkit.builders.archives import CONSULS, made
 from tests.testkit.doubles.scripted import scripted_server
-from tests.unit.server.node.archive_test import CONSULS, made
 
 INSPECTED = """ID           2-31-1795433149432
 Size         9432

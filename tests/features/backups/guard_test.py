@@ -21,9 +21,9 @@ from caserver.server.operations.ca import RotateRoot
 from caserver.server.raft.storage.file_names import FIRST_STATE, MARKER_FILE
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.model import CAState
-from tests.features.backups.schedule_test import Disk, files, newest, started
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.rigs.assembled import agent_settings
+from tests.testkit.rigs.backup_schedule import Disk, files, newest, started
 from tests.testkit.rigs.nodes import DAY, KEYRING
 
 SECRET = Secret("a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=")  # of KEYRING

@@ -7,10 +7,10 @@ import pytest
 from caserver.cli import main
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.keyring import Keyring, decode_secret
-from tests.contract.cli.init_test import contents, initialized, loaded
-from tests.features.backups.commands_test import CONSULS
-from tests.features.backups.schedule_test import started
+from tests.testkit.builders.archives import CONSULS
+from tests.testkit.cli.init_folders import contents, initialized, loaded
 from tests.testkit.processes.cluster import keygen
+from tests.testkit.rigs.backup_schedule import started
 
 SERVERS = ("new1=192.0.2.11", "new2=192.0.2.12", "new3=192.0.2.13")
 

@@ -8,13 +8,12 @@ import json
 import socket
 import subprocess
 import sys
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 
 import jwt
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
 from caserver.client.spiffe_messages import (
     JWT_BUNDLES_PATH,
@@ -27,50 +26,17 @@ from caserver.client.spiffe_messages import ValidateJWTSVIDRequest as Validate
 from caserver.common.environment import SystemClock
 from caserver.errors import InvalidConfig
 from caserver.host.workload.process import Agent, Machine
-from caserver.host.workload.settings import read_settings
 from caserver.pki import tls
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fake_ca import LOOPBACK, FakeCA, Refusal, serving
 from tests.testkit.doubles.partners import BUNDLES, JWT, SPIFFE_BUNDLE, Domain, Federation, TokenKey
-from tests.testkit.processes.cluster import wait_for
+from tests.testkit.host.federated_agent import HurriedClock, listens, running, settings_of, until
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient
 
 A, B = Domain("a.example"), Domain("b.example", "ec-521")
 WEB, DB = (f"spiffe://{TRUST_DOMAIN}/ns/default/dc/dc1/svc/{name}" for name in ("web", "db"))
 HEADER = {"workload.spiffe.io": "true"}
 OK, INVALID_ARGUMENT, PERMISSION_DENIED = 0, 3, 7
-
-
-class HurriedClock(SystemClock):
-    ahead = 0.0
-
-    def monotonic(self):
-        return super().monotonic() + self.ahead
-
-
-def settings_of(workloads, address="", **flags):
-    client = ClientSettings(address) if address else ClientSettings()
-    return read_settings([], client=client, flags=flags, workloads=workloads)
-
-
-@asynccontextmanager
-async def running(ca, directory, /, clock=None, **web):
-    workloads = {"web": {"socket": str(directory / "web"), **web}, "db": {"socket": str(directory / "db")}}
-    with serving(ca) as address:
-        settings = settings_of(workloads, address)
-        machine = Machine(Runtime(clock or SystemClock()), configure_logs=lambda _: None)
-        agent = Agent(lambda: settings, {}, machine)
-        task = asyncio.create_task(agent.run(settings))
-        try:
-            await until(lambda: agent.identities.leaves and agent.is_ready() and (directory / "db").exists())
-            yield agent
-        finally:
-            agent.stop()
-            await task
-
-
-async def until(holds):
-    await asyncio.to_thread(wait_for, "a change in the agent", lambda: holds() or None)
 
 
 async def asked(path, question):
@@ -243,11 +209,6 @@ def test_an_agent_without_these_features_loads_no_library_for_them():
     code = "import sys, caserver.host.workload.process, caserver.host.workload.grpc_server; print({'jwt', 'aiohttp'} & {*sys.modules})"
 
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex((LOOPBACK, port)) == 0
 
 
 @pytest.mark.parametrize(

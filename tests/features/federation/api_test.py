@@ -2,16 +2,12 @@
 
 import base64
 import json
-from datetime import timedelta
 from ssl import PEM_cert_to_DER_cert
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
 import pytest
 import pytest_asyncio
-from cryptography import x509
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from caserver.client.model.bundles import Bundles, learned
@@ -26,11 +22,10 @@ from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport
 from caserver.server.state.machine.federation_apply import partners_of
-from tests.contract.acl_world import MASTER, get, secret_of
-from tests.contract.partners import PARTNERS, ROUND_TRIP, internet, offer, secret
-from tests.contract.revoking import read
-from tests.contract.world import waiting
-from tests.testkit.keys import key_pem, private_key
+from tests.testkit.api.acl_world import MASTER, get, secret_of
+from tests.testkit.api.partners import PARTNERS, ROUND_TRIP, company_root, internet, offer, secret
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import waiting
 
 ROOTS = "/v1/connect/ca/roots"
 
@@ -465,20 +460,6 @@ async def test_a_withdrawal_ends_the_roots_that_a_restore_has_lost(net):
     await net.clock.advance(ROUND_TRIP)
 
     assert us.foreign_roots == eu.roots
-
-
-def company_root(now, uri):
-    key, name = private_key("ec-256"), x509.Name.from_rfc4514_string("CN=Company")
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 7, now - timedelta(1), now + timedelta(3650))
-    for value, is_critical in (
-        (x509.BasicConstraints(True, None), True),
-        (x509.KeyUsage(True, False, False, False, False, True, True, False, False), True),
-        (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
-        (x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), False),
-    ):
-        builder = builder.add_extension(value, is_critical)
-    pem = builder.sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
-    return {"PrivateKey": key_pem("ec-256"), "RootCert": pem, "AllowRootCertWithoutURI": True}
 
 
 @pytest.mark.parametrize(("uri", "is_usable"), [("urn:example:pki", True), ("https://pki.example/%zz", False)])

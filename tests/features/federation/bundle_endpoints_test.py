@@ -1,10 +1,8 @@
 """Partners from standard bundle endpoints and files, and the sequence number of our own bundle."""
 
 import asyncio
-import base64
 import json
 import ssl
-from contextlib import asynccontextmanager
 from itertools import pairwise
 
 import pytest
@@ -21,38 +19,18 @@ from caserver.server.state.stored.federation import PARTNERS_MAX
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Refused
-from tests.contract.acl_world import get, guarded, put
-from tests.contract.partners import Side, internet
-from tests.contract.revoking import read
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.bundle_endpoints import BUNDLE, EU, NEXT, OTHER, SERVER, WEB, document, endpoint, serve
+from tests.testkit.api.partners import internet
+from tests.testkit.api.revoking import read
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.partners import Domain
-
-BUNDLE = "/.well-known/spiffe-bundle"
-EU, NEXT, OTHER = Domain("eu.example"), Domain("eu.example", "ec-521"), Domain("other.example", "rsa-2048")
-SERVER = "spiffe://eu.example/spire/server"
-WEB = {"TrustDomain": "eu.example", "Profile": "https_web", "URL": "https://eu.test/bundle?key=hush"}
-
-
-def document(*domains, **members):
-    keys = [{"use": "x509-svid", "kty": "EC", "x5c": [base64.b64encode(each.root).decode()]} for each in domains]
-    return json.dumps({"keys": keys, **members})
 
 
 @pytest_asyncio.fixture
 async def net():
     async with internet() as found:
         yield found
-
-
-def serve(net, text):
-    asked = []
-
-    async def answer(url):
-        asked.append(net.clock.monotonic())
-        return text.encode()
-
-    net.hosts["eu.test"] = answer
-    return asked
 
 
 @pytest.mark.parametrize(("hint", "seconds"), [(None, FETCH_MAX), (1, FETCH_MIN), (300, 75), (10**6, FETCH_MAX)])
@@ -163,26 +141,6 @@ async def test_revoke_warns_of_readers_that_the_warning_about_a_partner_does_not
     read(await get(us.world, "/.well-known/spiffe-bundle", token=""))
 
     assert "other programs fetch our SPIFFE bundle" in str(read(await us.ask({"service": "web"}))["Warnings"])
-
-
-@asynccontextmanager
-async def endpoint(context, text):
-    """Serve a bundle over real TLS; ``/moved`` redirects to it, and ``/plain`` to HTTP."""
-
-    async def answer(reader, writer):
-        try:
-            path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
-            target = {"/moved": "/bundle", "/plain": "http://127.0.0.1:1/"}.get(path)
-            head = f"302 Found\r\nLocation: {target}" if target else "200 OK"
-            head = "no status" if path.startswith("/broken") else head
-            writer.write(f"HTTP/1.1 {head}\r\nContent-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}".encode())
-        except (OSError, asyncio.IncompleteReadError):
-            pass  # the client has refused the certificate
-        finally:
-            writer.close()
-
-    async with await asyncio.start_server(answer, "127.0.0.1", 0, ssl=context) as server, guarded() as world:
-        yield Side(world), f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
 @pytest.mark.parametrize(

@@ -20,10 +20,10 @@ from caserver.pki.spiffe_bundle import Owner, read_bundle
 from caserver.server.authority.federation.endpoints import FETCH_MAX
 from caserver.server.replication.log import commit
 from caserver.server.state.stored.commands import RefreshPartner
-from tests.contract.acl_world import MASTER
-from tests.contract.partners import internet
-from tests.contract.revoking import read
-from tests.features.federation.bundle_endpoints_test import EU, NEXT, OTHER, SERVER, WEB, endpoint, serve
+from tests.testkit.api.acl_world import MASTER
+from tests.testkit.api.bundle_endpoints import EU, NEXT, OTHER, SERVER, WEB, endpoint, serve
+from tests.testkit.api.partners import internet
+from tests.testkit.api.revoking import read
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import private_key

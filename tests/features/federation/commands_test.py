@@ -4,26 +4,16 @@ import json
 
 import jwt
 import pytest
-import pytest_asyncio
 
 from caserver.cli.ca.change import patiently
 from caserver.client import UnexpectedResponse
-from tests.contract.partners import ROUND_TRIP, internet
-from tests.features.hosts import commands_test as hosts_test
+from tests.testkit.api.partners import ROUND_TRIP
+from tests.testkit.cli import at_leader, with_partners
 
-run = hosts_test.run
+net = with_partners.net
+world = with_partners.world
 
-
-@pytest_asyncio.fixture
-async def net():
-    async with internet() as found:
-        await found.cluster("us")
-        yield found
-
-
-@pytest.fixture
-def world(net):
-    return net.hosts["us.test"].world
+run = at_leader.run
 
 
 async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, run, tmp_path):

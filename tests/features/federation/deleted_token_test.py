@@ -3,8 +3,8 @@
 from urllib.parse import urlsplit
 
 from caserver.server.state.machine.federation_apply import partners_of
-from tests.contract.acl_world import MASTER, made_token, put
-from tests.contract.partners import PARTNERS, internet, offer
+from tests.testkit.api.acl_world import MASTER, made_token, put
+from tests.testkit.api.partners import PARTNERS, internet, offer
 
 
 async def test_a_token_that_is_deleted_during_the_fetch_adds_no_partner():

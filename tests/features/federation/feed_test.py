@@ -13,11 +13,11 @@ from caserver.client.servers import Servers, TokenFile
 from caserver.client.state_file import read_state, write_state
 from caserver.pki.bundle_list import HEADER
 from caserver.pki.jwt_key import JWTKey
+from tests.testkit.client.feeds import feeding, leaves, until
 from tests.testkit.doubles.fake_ca import SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.partners import BUNDLES, Domain, Federation, TokenKey
 from tests.testkit.processes.cluster import wait_for
-from tests.unit.client.feed_test import feeding, leaves, until
 
 A, B = Domain("a.example"), Domain("b.example", "ec-521")
 

@@ -24,16 +24,15 @@ from caserver.server.config.listener_tls import read_certificate
 from caserver.server.config.tls_settings import TLSFiles
 from caserver.server.providers.vault import tls_files
 from caserver.server.providers.vault.endpoint import VaultServer
-from tests.contract.acl_world import put
-from tests.contract.revoking import read
-from tests.contract.world import START
-from tests.features.federation import commands_test
-from tests.features.federation.api_test import company_root
-from tests.features.hosts import commands_test as hosts_test
+from tests.testkit.api.acl_world import MASTER, put
+from tests.testkit.api.partners import company_root
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import START
+from tests.testkit.cli import at_leader, with_partners
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import key_pem, private_key
 
-run = hosts_test.run
+run = at_leader.run
 
 CONFIG, KEY = company_root(START, "urn:example:pki"), private_key("ec-256")
 PEM = CONFIG["RootCert"]
@@ -83,7 +82,7 @@ WRONG = {  # the content, and what its refusal says
 }
 
 
-net, world = commands_test.net, commands_test.world
+net, world = with_partners.net, with_partners.world
 
 
 class Places:
@@ -146,7 +145,7 @@ class Places:
         answer = await put(self.us.world, "/v1/acl/auth-method", {"Name": "m", "Type": "jwt", "Config": config})
         if answer.status != 200:
             return answer.text
-        await self.us.world.fetch("DELETE", "/v1/acl/auth-method/m", {"X-Consul-Token": hosts_test.MASTER})
+        await self.us.world.fetch("DELETE", "/v1/acl/auth-method/m", {"X-Consul-Token": MASTER})
         return "".join(forms.pem.certificates(read(answer)["Config"]["JWKSCACert"]))
 
     async def at_client(self):

@@ -10,7 +10,7 @@ from jwt import PyJWKSet
 from spiffe import TrustDomain, X509Bundle
 
 from caserver.pki.certificates import load_certificate
-from tests.contract.world import CLUSTER_ID, World, running
+from tests.testkit.api.world import CLUSTER_ID, World, running
 
 BUNDLE = "/.well-known/spiffe-bundle"
 KEYS = (("rsa", 2048), ("ec", 384), ("ec", 521), ("ec", 224))  # after P-256

@@ -9,11 +9,11 @@ from caserver.server.replication.log import submit
 from caserver.server.state.machine.federation_apply import is_same_source
 from caserver.server.state.stored.commands import RefreshPartner
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner, Remote
-from tests.contract.partners import ROUND_TRIP
-from tests.contract.revoking import read
-from tests.features.federation import commands_test
+from tests.testkit.api.partners import ROUND_TRIP
+from tests.testkit.api.revoking import read
+from tests.testkit.cli import at_leader, with_partners
 
-net, world, run = commands_test.net, commands_test.world, commands_test.run
+net, world, run = with_partners.net, with_partners.world, at_leader.run
 
 EU = {"config": {"trust_domain": "eu.example"}}
 

@@ -5,23 +5,19 @@ import sys
 import pytest
 
 from caserver.cli.ca.follow import follow
-from caserver.cli.frame.style import styled
 from caserver.cli.printers import progress
-from tests.contract.partners import ROUND_TRIP
-from tests.contract.revoking import read
-from tests.features.federation import commands_test
-from tests.features.holders.reports_test import add_file_partner
+from tests.testkit.api.holder_reports import add_file_partner
+from tests.testkit.api.partners import ROUND_TRIP
+from tests.testkit.api.revoking import read
+from tests.testkit.cli import at_leader, with_partners
+from tests.testkit.cli.at_leader import short_names
 
-net, world, run = commands_test.net, commands_test.world, commands_test.run
+net, world, run = with_partners.net, with_partners.world, at_leader.run
 
 
 @pytest.fixture
 def us(net):
     return net.hosts["us.test"]
-
-
-def short_names():
-    return styled({}, uses_names=True, is_released=False)
 
 
 async def add_caserver(net, us):

@@ -3,9 +3,9 @@
 import pytest
 import pytest_asyncio
 
-from tests.contract.acl_world import put
-from tests.contract.partners import internet
-from tests.contract.revoking import read
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.partners import internet
+from tests.testkit.api.revoking import read
 from tests.testkit.rigs.nodes import operator_root
 
 

@@ -4,7 +4,6 @@ import asyncio
 from ipaddress import ip_network
 
 import pytest
-import pytest_asyncio
 from cryptography import x509
 from msgspec.structs import replace
 
@@ -18,9 +17,10 @@ from caserver.server.operations.grants import Names
 from caserver.server.state.stored.commands import IssueLeaves
 from caserver.server.state.stored.model import Ledger
 from caserver.server.state.views.leaf_contents import OUTDATED
-from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.revoking import read
-from tests.features.grants.api_test import (
+from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.api import granting
+from tests.testkit.api.acl_world import MASTER, get, guarded, put
+from tests.testkit.api.granting import (
     AUTH,
     CA,
     DB,
@@ -40,17 +40,13 @@ from tests.features.grants.api_test import (
     signed,
     update,
 )
-from tests.features.hosts.api_test import join, made, proof
-from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.api.hosts import join, made, proof
+from tests.testkit.api.revoking import read
 from tests.testkit.builders.company import Company
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for, operator_root
 
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded(dev=False) as found:
-        yield found
+world = granting.world
 
 
 async def test_a_short_leaf_does_not_hide_the_long_one_of_its_holder(world):

@@ -6,11 +6,11 @@ from ipaddress import ip_address
 import pytest
 from cryptography import x509
 
-from tests.features.grants.api_test import MESH, host, nameless, update
-from tests.features.hosts import commands_test as hosts_test
+from tests.testkit.api.granting import MESH, host, nameless, update
+from tests.testkit.cli import at_leader
 from tests.testkit.keys import key_pem
 
-world, run = hosts_test.world, hosts_test.run
+world, run = at_leader.world, at_leader.run
 
 
 async def listed(run):

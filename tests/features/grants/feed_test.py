@@ -6,9 +6,9 @@ import pytest
 
 from caserver.client.feed import Feed
 from caserver.client.servers import Servers, TokenFile
+from tests.testkit.client.feeds import HOUR, WITHIN, advance, feeding, leaves, replaced
 from tests.testkit.doubles.fake_ca import GRANTS, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
-from tests.unit.client.feed_test import HOUR, WITHIN, advance, feeding, leaves, replaced
 
 
 @pytest.fixture

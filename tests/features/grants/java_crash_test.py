@@ -5,13 +5,13 @@ from ipaddress import ip_network
 import pytest
 from cryptography import x509
 
-from tests.contract.acl_world import put
-from tests.contract.revoking import read
-from tests.features.grants import changes_test
-from tests.features.grants.api_test import AUTH, CA, grant, invite
+from tests.testkit.api import granting
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.granting import AUTH, CA, grant, invite
+from tests.testkit.api.revoking import read
 from tests.testkit.builders.company import Company
 
-world = changes_test.world
+world = granting.world
 CRASH = "can crash when it compares IP:10.0.0.1 with the Name Constraint IP:::/0"
 
 

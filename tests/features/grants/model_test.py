@@ -7,7 +7,7 @@ from caserver.client.leaf import read_leaf
 from caserver.client.model.step import Granted, Signed
 from caserver.client.model.trust import Trust
 from tests.testkit.builders.mesh import leaf, order
-from tests.unit.client.model.step_test import DAY, HOUR, KEYS, MANY, NEW, OLD, Client
+from tests.testkit.client.model import DAY, HOUR, KEYS, MANY, NEW, OLD, Client
 
 
 def shown(client, **facts):

@@ -13,17 +13,16 @@ from caserver.server.state.machine.claims import NO_GRANT, all_claims, changed_s
 from caserver.server.state.machine.grants_apply import other_owners
 from caserver.server.state.machine.indexes import NameIndex
 from caserver.server.state.machine.ledger import expired, record
-from caserver.server.state.stored.commands import SetServiceGrant
+from caserver.server.state.stored.commands import RaiseLevel, SetServiceGrant
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import HOUR, FreedName, Grants, LeafBatch, Ledger, ServiceGrant
 from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import LastExpiries, remaining
 from caserver.server.state.views.leaf_contents import grant_for, omitted_claims
-from tests.features.grants import state_test
-from tests.testkit.builders.states import NOW
+from tests.testkit.builders.states import NOW, applied, initialized
 from tests.testkit.seeds import seeded
 
-STATE = replace(state_test.STATE, roots=())  # its root is no real certificate
+STATE = replace(applied(initialized(), RaiseLevel(NOW, 3)), roots=())  # its root is no real certificate
 
 
 class Watched(str):

@@ -18,11 +18,11 @@ from caserver.errors import CaserverError
 from caserver.pki.certificates import extension, load_certificate
 from caserver.pki.tls import server_context
 from caserver.server.operations.ca import Effect, IssuedLeaf
-from tests.contract.server.providers.vault.rotation_test import Leader, leading, matrix
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.vault import VaultLab
 from tests.testkit.rigs.nodes import split_chain
+from tests.testkit.rigs.vault_leader import Leader, leading, matrix
 
 NAMES = {"LeafDNSNames": ["{service}.service.consul", "{service}.mesh.internal"]}
 Fetch = Callable[[str, int, Path], Awaitable[bool]]

@@ -11,9 +11,9 @@ from caserver.cli.frame.flags import Parsed
 from caserver.health.codes import GRACE
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.node.survey import REFRESH, Surveyor
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import read
 from tests.features.health.site import site_of
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.revoking import read
 from tests.testkit.doubles.fakes import settle
 
 

@@ -15,8 +15,8 @@ from caserver.server.daemon.supervision import Supervisor
 from caserver.server.internode.releases import Release
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.status import PeerStatus
-from tests.contract.acl_world import MASTER, get
-from tests.contract.revoking import fleet_of, read
+from tests.testkit.api.acl_world import MASTER, get
+from tests.testkit.api.revoking import fleet_of, read
 from tests.testkit.doubles.fakes import ManualClock, ProviderControl, SeededEntropy, controlled
 
 CHECKS = "/v1/operator/checks"

@@ -21,10 +21,10 @@ from caserver.server.node.survey import REFRESH
 from caserver.server.operations.cluster import ReadAt
 from caserver.server.providers.ports import Health
 from caserver.server.raft.ports import Leadership
-from tests.contract.acl_world import get, put, secret_of
-from tests.contract.revoking import read
-from tests.contract.world import running
 from tests.features.health.site import DOWN, FORMER, METRICS, REFUSED, site_of
+from tests.testkit.api.acl_world import get, put, secret_of
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import running
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.scripted import scripted_server

@@ -6,61 +6,21 @@ import asyncio
 import shutil
 import socket
 import time
-from contextlib import asynccontextmanager
 
 import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from caserver.client.client import ClientSettings
 from caserver.client.runtime import Runtime
 from caserver.common.telemetry.metrics import WORKLOAD_PROBLEM
 from caserver.host.workload.process import Agent, Machine
-from caserver.host.workload.settings import read_settings
 from caserver.pki.effect_report import PLACE_LENGTH, Obstacle
 from tests.testkit.doubles.fake_ca import REPORT, FakeCA, serving
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.host import reporting_agent
+from tests.testkit.host.reporting_agent import Rig, files
 
-
-class Rig:
-    def __init__(self, ca, address):
-        self.ca, self.address, self.ran, self.problem = ca, address, [], ""
-        self.environ = {}
-
-    async def execute(self, command):
-        self.ran.append(command)
-        return self.problem
-
-    def made(self, workloads, **flags):
-        settings = read_settings([], client=ClientSettings(self.address), workloads=workloads, flags=flags)
-        machine = Machine(Runtime(self.ca.clock), execute=self.execute, configure_logs=lambda _: None)
-        return Agent(lambda: settings, self.environ, machine), settings
-
-    @asynccontextmanager
-    async def running(self, **workloads):
-        agent, settings = self.made(workloads)
-        task = asyncio.create_task(agent.run(settings))
-        try:
-            yield agent
-        finally:
-            agent.stop()
-            await task
-
-    async def reported(self, service="web", **members):
-        return await asyncio.to_thread(self.ca.reported, service, **members)
-
-
-@pytest.fixture
-def rig():
-    ca = FakeCA()
-    ca.window = 0.1
-    ca.take_reports()
-    with serving(ca) as address:
-        yield Rig(ca, address)
-
-
-def files(directory):
-    return {"directory": str(directory), "exec": "true"}
+rig = reporting_agent.rig
 
 
 def problems(agent):

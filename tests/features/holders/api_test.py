@@ -14,17 +14,13 @@ from caserver.server.internode.releases import Release
 from caserver.server.node.receipts import PAGE, Receipts
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.model import HOUR
-from tests.contract.server.api.handlers.ca_status_test import LEAVES, STATUS, issue, read
-from tests.contract.world import closed, running, waiting
+from tests.testkit.api.ca_status import LEAVES, STATUS, issue, put, read
+from tests.testkit.api.world import closed, running, waiting
 from tests.testkit.doubles.fakes import SeededEntropy, settle
 from tests.testkit.rigs.nodes import csr_for
 
 LEAF = "/v1/agent/connect/ca/leaf/web"
 HERE = "address 127.0.0.1"
-
-
-async def put(world, verb, body=b""):
-    return read(await world.fetch("PUT", f"/v1/connect/ca/{verb}", body=body))
 
 
 async def rotation(world):

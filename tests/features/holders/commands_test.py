@@ -6,15 +6,15 @@ import pytest
 import pytest_asyncio
 
 from caserver.cli.ca.follow import follow, is_done
-from caserver.cli.ca.revoke_watch import Watch
 from caserver.pki.host_proof import make_proof
-from tests.contract.acl_world import put
-from tests.contract.revoking import REPORT, Agent, new_key, read
-from tests.features.hosts import commands_test as hosts_test
-from tests.features.machines import rig as machines
-from tests.testkit.rigs.led_fleet import led_fleet
+from tests.testkit.api import machines
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.led_fleet import led_fleet
+from tests.testkit.api.revoking import REPORT, Agent, new_key, read
+from tests.testkit.cli import at_leader
+from tests.testkit.cli.at_leader import watch
 
-run = hosts_test.run
+run = at_leader.run
 VANISHED = "2 holders on vanished machines"
 
 
@@ -38,18 +38,6 @@ async def fleet():
 @pytest.fixture
 def world(fleet):
     return fleet.world
-
-
-async def watch(fleet, query, *, force=False):
-    def command(call, pause):
-        def send(asked):
-            return read(call(fleet.ask(asked)))
-
-        return Watch(send, lambda: call(fleet.status()), pause, fleet.told.append, force=force, settle=None).finish(
-            query
-        )
-
-    return await fleet.in_thread(command)
 
 
 async def findings(run):

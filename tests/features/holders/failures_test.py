@@ -6,12 +6,13 @@ import pytest_asyncio
 from caserver.cli.ca.blockers import Retry
 from caserver.cli.ca.revoke_texts import plan_text
 from caserver.health.holders import names_of
-from tests.contract.acl_world import put
-from tests.contract.revoking import REPORT, Agent, Holder, read
-from tests.features.holders import presence_test
-from tests.testkit.rigs.led_fleet import QUIET, names
+from tests.testkit.api import checked_fleet
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.holder_restarts import restart
+from tests.testkit.api.led_fleet import names
+from tests.testkit.api.revoking import REPORT, Agent, Holder, read
 
-fleet = presence_test.fleet
+fleet = checked_fleet.fleet
 
 
 @pytest_asyncio.fixture
@@ -22,13 +23,6 @@ async def web(fleet):
     await agent.report()
     await fleet.stop(agent)
     return agent
-
-
-async def restart(fleet):
-    await fleet.pass_time(1)
-    fleet.restart_servers()
-    await fleet.survey()
-    await fleet.pass_time(QUIET)
 
 
 async def unskipped(fleet):

@@ -7,16 +7,16 @@ from cryptography import x509
 
 from caserver.cli.ca.follow import follow
 from caserver.common.text import pem
-from tests.contract.acl_world import MASTER
-from tests.contract.revoking import Agent
-from tests.features.federation.waiting_test import short_names
-from tests.features.holders import signals_test
-from tests.features.holders.reports_test import add_file_partner
-from tests.features.holders.shared_names_test import hidden_agent
-from tests.features.revocation.api_test import restore, save
+from tests.testkit.api.acl_world import MASTER
+from tests.testkit.api.fleet_changes import restore, save
+from tests.testkit.api.holder_reports import add_file_partner, hidden_agent
+from tests.testkit.api.revoking import Agent
 from tests.testkit.builders.company import Company
+from tests.testkit.cli import at_fleet
+from tests.testkit.cli.at_fleet import DAY, SETTLED
+from tests.testkit.cli.at_leader import short_names
 
-fleet, run = signals_test.fleet, signals_test.run
+fleet, run = at_fleet.fleet, at_fleet.run
 FORCE = "rotate -force-without-cross-signing"
 
 
@@ -63,7 +63,7 @@ async def test_a_finished_rotation_says_that_a_program_may_not_have_loaded_its_f
 async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(fleet, run):
     await fleet.token("db")
     await run(FORCE)
-    await fleet.pass_time(signals_test.SETTLED)
+    await fleet.pass_time(SETTLED)
 
     with short_names():
         await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
@@ -83,7 +83,7 @@ async def test_the_chains_fail_while_a_holder_has_not_confirmed_the_new_root(fle
     if other == "unknown":
         fleet.restart_servers()
     await run(FORCE)
-    await fleet.pass_time(signals_test.SETTLED)
+    await fleet.pass_time(SETTLED)
 
     (found,) = await chains(run)
 
@@ -111,7 +111,7 @@ async def test_the_chains_never_advise_to_withdraw_the_active_root(fleet, run, t
     (tmp_path / "chain").write_text(top.sign(csr, days=4) + top.pem)
     await run(f"roots install-chain -force-without-cross-signing {tmp_path}/chain")
     await agent.follow()
-    await fleet.world.clock.advance(4 * signals_test.DAY + 1)  # the intermediate expires before the old root is removed
+    await fleet.world.clock.advance(4 * DAY + 1)  # the intermediate expires before the old root is removed
 
     found = await chains(run)
 
@@ -128,7 +128,7 @@ async def test_the_chains_do_not_pass_while_the_servers_may_have_forgotten_a_hol
         await restore(fleet, backup)
     fleet.restart_servers()
     await run(FORCE)
-    await fleet.pass_time(signals_test.SETTLED)
+    await fleet.pass_time(SETTLED)
     assert not forgotten.accepts(web.leaf)
 
     (found,) = await chains(run)
@@ -140,7 +140,7 @@ async def test_the_chains_do_not_pass_while_the_servers_may_have_forgotten_a_hol
 async def test_the_chains_fail_while_the_program_of_a_replaced_agent_may_run(fleet, run):
     await hidden_agent(fleet)
     await run(FORCE)
-    await fleet.pass_time(signals_test.SETTLED)
+    await fleet.pass_time(SETTLED)
 
     (found,) = await chains(run)
 

@@ -8,11 +8,11 @@ from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper
 from caserver.server.holders.census import Census
 from caserver.server.holders.excusals import Excused
 from caserver.server.holders.presence import Coverage
-from tests.contract.acl_world import put
-from tests.contract.revoking import Agent, read
-from tests.features.holders.failures_test import restart
-from tests.features.revocation.api_test import restore, save
-from tests.testkit.rigs.led_fleet import led_fleet
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.fleet_changes import restore, save
+from tests.testkit.api.holder_restarts import restart
+from tests.testkit.api.led_fleet import led_fleet
+from tests.testkit.api.revoking import Agent, read
 
 
 @pytest_asyncio.fixture

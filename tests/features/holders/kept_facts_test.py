@@ -8,8 +8,8 @@ from caserver.server.holders.excusals import Excused
 from caserver.server.holders.failures import FAILURES_MAX, failure_changes
 from caserver.server.holders.reported import Note, NotedReport
 from caserver.server.replication.log import in_parts
-from tests.contract.revoking import read
-from tests.testkit.rigs.led_fleet import led_fleet
+from tests.testkit.api.led_fleet import led_fleet
+from tests.testkit.api.revoking import read
 
 NOW = 1000
 FAILED = NotedReport(

@@ -3,9 +3,9 @@
 import pytest
 
 from caserver.pki.effect_report import PLACE_LENGTH
-from tests.contract.acl_world import get
-from tests.contract.revoking import Agent, read
-from tests.testkit.rigs.led_fleet import QUIET, led_fleet
+from tests.testkit.api.acl_world import get
+from tests.testkit.api.led_fleet import QUIET, led_fleet
+from tests.testkit.api.revoking import Agent, read
 
 
 async def leaf_from_cert(fleet):

@@ -10,25 +10,23 @@ import pytest_asyncio
 from caserver.pki.effect_report import tag_of_id
 from caserver.server.state.stored.commands import IssueHeldLeaves
 from caserver.server.state.stored.model import HOUR, LeafBatch
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import REPORT, fleet_of, read
-from tests.features.holders.receipts_test import record_leaves
-from tests.features.holders.reports_test import add_file_partner, is_withdrawn, named, servers, timed, when
-from tests.features.revocation.api_test import go_below_a_company, restore, save
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.fleet_changes import go_below_a_company, restore, save
+from tests.testkit.api.holder_reports import (
+    add_file_partner,
+    named,
+    servers,
+    stall_after_the_withdrawal,
+    timed,
+)
+from tests.testkit.api.revoking import REPORT, fleet_of, read
+from tests.testkit.rigs.receipts import record_leaves
 
 
 @pytest_asyncio.fixture
 async def fleet():
     async with fleet_of() as found:
         yield found
-
-
-async def stall_after_the_withdrawal(fleet, agent):
-    """Revoke the host web-1, while the last reload of an agent fails."""
-    when(fleet, lambda: is_withdrawn(fleet), lambda: setattr(agent, "obstacle", "CommandFailed"))
-    report = await fleet.revoke({"host": "web-1"})
-    assert (report["Step"], [reason for _, reason in named(report)]) == ("withdraw", ["CommandFailed"])
-    fleet.before_holders.clear()
 
 
 def record(fleet, holder, lifetime=HOUR):

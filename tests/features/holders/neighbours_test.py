@@ -3,10 +3,10 @@
 import pytest
 import pytest_asyncio
 
-from tests.contract.revoking import read
-from tests.contract.world import waiting
-from tests.features.hosts.api_test import join, made, proof
-from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
+from tests.testkit.api.hosts import join, made, proof
+from tests.testkit.api.led_fleet import QUIET, led_fleet, names
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import waiting
 
 
 @pytest_asyncio.fixture

@@ -3,7 +3,6 @@
 import asyncio
 
 import pytest
-import pytest_asyncio
 
 from caserver.cli.ca.blockers import Retry
 from caserver.cli.ca.revoke_texts import plan_text
@@ -11,23 +10,17 @@ from caserver.health.holders import check_holders
 from caserver.pki.host_proof import make_proof
 from caserver.server.holders.attendance import LINGER
 from caserver.server.internode.releases import Release
-from tests.contract.acl_world import MASTER, get, put
-from tests.contract.revoking import REPORT, new_key, read
-from tests.contract.world import waiting
-from tests.features.holders.receipts_test import record_leaves
-from tests.features.hosts import api_test as hosts_api
-from tests.features.machines import rig as machines
-from tests.testkit.rigs.led_fleet import QUIET, led_fleet, names
+from tests.testkit.api import checked_fleet, machines
+from tests.testkit.api.acl_world import MASTER, get, put
+from tests.testkit.api.hosts import join, made, proof
+from tests.testkit.api.led_fleet import QUIET, led_fleet, names
+from tests.testkit.api.revoking import REPORT, new_key, read
+from tests.testkit.api.world import waiting
+from tests.testkit.rigs.receipts import record_leaves
+
+fleet = checked_fleet.fleet
 
 LEAF = "/v1/agent/connect/ca/leaf/web"
-
-
-@pytest_asyncio.fixture
-async def fleet():
-    async with led_fleet() as found:
-        await found.checked("shop-1", "shop")
-        await found.checked("db-1", "db")
-        yield found
 
 
 async def blockers(fleet):
@@ -262,8 +255,8 @@ async def test_vanished_machines_are_only_counted_and_are_dismissed_together(fle
     await machines.set_up(world)
     agents = [await fleet.checked("off-1")]
     for name in ("vm-1", "vm-2"):
-        proof = make_proof(new_key(), int(world.clock.now().timestamp()), {"ephemeral": "yes"})
-        body = {"Proof": proof, "AuthMethod": "cloud", "BearerToken": machines.jwt_of(world, name)}
+        signed = make_proof(new_key(), int(world.clock.now().timestamp()), {"ephemeral": "yes"})
+        body = {"Proof": signed, "AuthMethod": "cloud", "BearerToken": machines.jwt_of(world, name)}
         token = read(await machines.post(world, machines.JOIN, body))["SecretID"]
         agents.append(await fleet.reporting(await fleet.holder("web", token, "")))
     await fleet.stop(*agents)
@@ -364,8 +357,8 @@ async def test_an_agent_does_not_speak_for_a_single_run_with_its_state(fleet):
 
 
 async def test_a_host_is_connected_at_its_login(fleet):
-    invited = await hosts_api.made(fleet.world, "web", HostName="web-1")
-    read(await hosts_api.join(fleet.world, hosts_api.proof(fleet.world), invited["JoinToken"]))
+    invited = await made(fleet.world, "web", HostName="web-1")
+    read(await join(fleet.world, proof(fleet.world), invited["JoinToken"]))
 
     assert (await fleet.presence())["web-1"] == "connected"
 

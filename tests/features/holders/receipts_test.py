@@ -12,79 +12,18 @@ from caserver.server.api.options import Options
 from caserver.server.holders.reissue import HOLDER_LEAVES_MAX
 from caserver.server.holders.reported import Reported
 from caserver.server.internode.releases import Release
-from caserver.server.node.receipts import PAGE, Receipts
-from caserver.server.operations.ca import IssuedLeaf, SignLeaves
+from caserver.server.node.receipts import PAGE
+from caserver.server.operations.ca import SignLeaves
 from caserver.server.operations.receipts import ExchangeReceipts
-from caserver.server.state.stored.commands import IssueLeaves
-from caserver.server.state.stored.model import HOUR, LeafBatch
-from tests.contract.world import running
-from tests.features.holders.api_test import put
+from tests.testkit.api.ca_status import put
 from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.external_provider import vault
 from tests.testkit.rigs.nodes import csr_for, leading_node
-from tests.unit.server.authority.external_test import vault
+from tests.testkit.rigs.receipts import Servers, cluster
 
-MOST = 400  # receipts in a table
 HONEST = [f"address 192.0.2.{number}" for number in range(20)]
 LOOP = "address 198.51.100.1"
-
-
-def record_leaves(world, *services):
-    """Enter leaves in the ledger, and return them."""
-    log, at = world.leader_log, int(world.clock.now().timestamp())
-    state, times = log.state, (at - 60, at + 72 * HOUR)
-    serials = tuple((state.index << 32) + number for number in range(len(services)))
-    log.commit(IssueLeaves(at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)))
-    return [
-        IssuedLeaf(serial, "", service, "", *times, state.active_root.id, state.ca_epoch, state.next_index)
-        for service, serial in zip(services, serials, strict=True)
-    ]
-
-
-class Servers:
-    """The receipts of two servers, with small tables."""
-
-    def __init__(self, world, most=MOST):
-        self.world, self._most, self._started = world, most, 0
-        self.tables = {}
-        self.logs = {"n1": world.log, "n2": world.leader_log}
-        for name, log in self.logs.items():
-            log.links = {other: True for other in self.logs if other != name}
-            self.restart(name)
-
-    def restart(self, name):
-        self._started += 1
-        self.tables[name] = Receipts(
-            self.logs[name],
-            leader=lambda: self,
-            clock=self.world.clock,
-            may_sign=lambda *_: True,
-            entropy=SeededEntropy(self._started),
-            most=self._most,
-        )
-
-    async def ask(self, name, caller, request):
-        return await self.tables[name].handlers[ExchangeReceipts](caller, request)
-
-    def record(self, *services):
-        return record_leaves(self.world, *services)
-
-    def send(self, name, holder, *services):
-        for leaf in self.record(*services):
-            self.tables[name].note(leaf, holder)
-
-    async def exchange(self):
-        await self.tables["n1"].census(self.world.log.state, always=True)
-
-    async def census(self):
-        return await self.tables["n1"].census(self.world.log.state)
-
-    def window(self):
-        return self.tables["n1"].window(self.world.log.state)
-
-
-def cluster(level=3):
-    return running(dev=False, leader="n2", releases=dict.fromkeys(("n1", "n2", "n3"), Release("1.0", level)))
 
 
 async def loop_among_honest_holders(servers, services):

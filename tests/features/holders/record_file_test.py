@@ -13,9 +13,9 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.node.record_keeper import PAUSE, RETRY
 from caserver.server.raft.storage.file_names import HOLDERS_FILE
 from caserver.server.state.stored.model import HOUR
-from tests.features.holders.receipts_test import Servers, cluster
 from tests.features.search.cluster import meanwhile
 from tests.testkit.doubles.memory_disk import MemoryDisk
+from tests.testkit.rigs.receipts import Servers, cluster
 from tests.testkit.rigs.record_disk import record_keeper
 
 OLD = bytes(range(32))

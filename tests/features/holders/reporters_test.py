@@ -3,8 +3,8 @@
 import pytest
 import pytest_asyncio
 
-from tests.contract.revoking import fleet_of
-from tests.features.holders.reports_test import named
+from tests.testkit.api.holder_reports import named
+from tests.testkit.api.revoking import fleet_of
 
 
 @pytest_asyncio.fixture

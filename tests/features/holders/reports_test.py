@@ -10,16 +10,15 @@ from caserver.server.holders.census import Census
 from caserver.server.holders.evidence import Evidence
 from caserver.server.holders.reasons import WORDS, Reason
 from caserver.server.holders.report_table import BURST
-from caserver.server.internode.releases import Release
 from caserver.server.state.stored.commands import BeginRevocation
-from tests.contract.acl_world import get, made_token, put
-from tests.contract.revoking import REPORT, Agent, fleet_of, new_key, read
-from tests.features.holders.receipts_test import record_leaves
-from tests.features.hosts.api_test import join, made, proof
-from tests.features.revocation.api_test import HEADERS, count, restore, save
+from tests.testkit.api.acl_world import get, made_token, put
+from tests.testkit.api.fleet_changes import HEADERS, count, restore, save
+from tests.testkit.api.holder_reports import OTHER_ID, add_file_partner, is_withdrawn, named, servers, timed, when
+from tests.testkit.api.hosts import join, made, proof
+from tests.testkit.api.revoking import REPORT, Agent, fleet_of, new_key, read
+from tests.testkit.rigs.receipts import record_leaves
 
 ROOTS = "/v1/connect/ca/roots"
-OTHER_ID = "838f036d-2872-2c69-9558-000000000002"
 FAILURES = ["WriteFailed", "CommandFailed", "SecretRejected", "NotLoaded"]
 
 
@@ -27,20 +26,6 @@ FAILURES = ["WriteFailed", "CommandFailed", "SecretRejected", "NotLoaded"]
 async def fleet():
     async with fleet_of() as found:
         yield found
-
-
-def servers(*levels):
-    return {f"n{number}": Release("1.0", level) for number, level in enumerate(levels, 1)}
-
-
-def named(report, member="Behind"):
-    return [(each["Holder"], each["Reason"]) for each in report[member]]
-
-
-async def timed(fleet, query, **options):
-    """Return the last report of the command, and its seconds."""
-    began = fleet.world.clock.monotonic()
-    return await fleet.revoke(query, **options), fleet.world.clock.monotonic() - began
 
 
 def watch(fleet, *agents):
@@ -52,22 +37,8 @@ def watch(fleet, *agents):
     fleet.each_second.append(check)
 
 
-def when(fleet, condition, action):
-    """Do something before the agents follow a step."""
-
-    async def look():
-        if condition():
-            action()
-
-    fleet.before_holders.append(look)
-
-
 def is_shortened(fleet):
     return len(fleet.state.roots) == 2 and not fleet.state.active_root.intermediates
-
-
-def is_withdrawn(fleet):
-    return len(fleet.state.roots) == 1
 
 
 def test_every_reason_has_a_problem_and_a_remedy():
@@ -517,12 +488,6 @@ async def test_readers_of_the_bundle_get_their_refresh_hint(fleet, evidence):
 
     assert (report["RootIDs"], hint < seconds < 2 * hint) == ([], True)
     assert "bundle_endpoint" in " ".join(report["Warnings"])
-
-
-async def add_file_partner(fleet):
-    async with fleet_of(seed=2, cluster_id=OTHER_ID) as other:
-        partner = {"Profile": "file", "TrustDomain": "eu.example", "Bundle": other.state.active_root.pem}
-        read(await put(fleet.world, "/v1/connect/ca/partners", partner | {"Services": ["web"]}))
 
 
 async def test_a_partner_with_a_file_needs_the_new_root_and_then_the_withdrawal(fleet):

@@ -7,48 +7,23 @@ import pytest
 from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.pods import Pod
 from caserver.server.state.stored.model import HOUR
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import REPORT, Agent, read
-from tests.features.holders import presence_test
-from tests.features.holders.receipts_test import record_leaves
-from tests.features.revocation.api_test import restore, save
+from tests.testkit.api import checked_fleet
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.fleet_changes import restore, save
+from tests.testkit.api.holder_restarts import blockers, record_a_day_ahead, start_from, stored
+from tests.testkit.api.led_fleet import QUIET, names
+from tests.testkit.api.revoking import REPORT, Agent, read
 from tests.testkit.doubles.memory_disk import MemoryDisk
-from tests.testkit.rigs.led_fleet import QUIET, names
+from tests.testkit.rigs.receipts import record_leaves
 from tests.testkit.rigs.record_disk import record_keeper
 
-fleet = presence_test.fleet
-
-
-async def stored(fleet):
-    disk = MemoryDisk()
-    await record_keeper(fleet.world.node, disk).save()
-    return disk.after_power_loss()
-
-
-async def start_from(fleet, disk, *, pause=QUIET, clock_error=0):
-    fleet.world.clock.set_wall(clock_error)
-    fleet.restart_servers()
-    await record_keeper(fleet.world.node, disk).load()
-    fleet.world.clock.set_wall(-clock_error)
-    await fleet.pass_time(pause)
+fleet = checked_fleet.fleet
 
 
 async def restart(fleet, *, is_crash=False, pause=QUIET):
     if not is_crash:
         await fleet.world.node.receipts.hand_over()
     await start_from(fleet, await stored(fleet), pause=pause)
-
-
-async def blockers(fleet):
-    found = (await fleet.survey())["Blockers"]
-    return [name.rpartition(" on ")[2] for name, _ in names(found)], bool(found["Unknown"])
-
-
-def record_a_day_ahead(fleet):
-    """Write one record by a wrong clock. All later records then get a time in the future."""
-    fleet.world.clock.set_wall(24 * HOUR)
-    fleet.world.node.receipts.presence.note_call("address 192.0.2.1", "")
-    fleet.world.clock.set_wall(-24 * HOUR)
 
 
 async def fetch_by_hand(fleet):

@@ -8,10 +8,17 @@ import pytest_asyncio
 from caserver.cli.ca.follow import follow, is_done
 from caserver.pki.effect_report import lasting_name
 from caserver.server.holders.report_table import REPORTERS_MAX
-from tests.contract.acl_world import put
-from tests.contract.revoking import Agent, fleet_of, read
-from tests.features.holders.lost_reports_test import stall_after_the_withdrawal
-from tests.features.holders.reports_test import is_withdrawn, named, when
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.holder_reports import (
+    hidden_agent,
+    is_withdrawn,
+    named,
+    process,
+    stall_after_the_withdrawal,
+    stopped_agent,
+    when,
+)
+from tests.testkit.api.revoking import Agent, fleet_of, read
 
 pytestmark = pytest.mark.slow
 
@@ -25,17 +32,6 @@ async def fleet():
 @pytest.fixture(params=["servers run on", "servers restart"])
 def maybe_restart(request, fleet):
     return fleet.restart_servers if request.param == "servers restart" else lambda: None
-
-
-async def process(fleet, agent, number=1, *, is_transient=True):
-    """Another process with the same credential gets a leaf, and reports."""
-    name = f"{number + 1:016x}"
-    changed = {"reporter": name, "run": name, "is_transient": is_transient, "is_running": True}
-    fleet.holders.append(other := type(agent)(**vars(agent) | changed))
-    await fleet.world.clock.advance(1)
-    read(await other.renew())
-    await other.follow()
-    return other
 
 
 async def script(fleet, agent, number=1):
@@ -173,15 +169,6 @@ async def test_a_client_without_reports_does_not_hide_an_agent_at_its_address(fl
     assert ([reason for _, reason in named(report)], stopped.accepts(thief.leaf)) == (["Silent"], True)
 
 
-async def stopped_agent(fleet, name):
-    """Return an agent on a host, or one with a token that gives itself a name."""
-    stopped = await fleet.reporting(await (fleet.token() if name else fleet.host("web-2")))
-    if name:  # its first name stays with the agent that runs on
-        stopped = await process(fleet, type(stopped)(**vars(stopped) | {"name": name}), 2, is_transient=False)
-    stopped.is_running = False
-    return stopped
-
-
 @pytest.mark.parametrize("name", ["", "web-2"])
 async def test_an_agent_at_the_same_place_takes_over_on_a_host_or_under_its_name(fleet, maybe_restart, name):
     await fleet.agent("web-1")
@@ -275,14 +262,6 @@ async def test_an_agent_at_another_place_does_not_hide_a_stopped_one(fleet, mayb
     assert datetime.fromisoformat(shown["LastContact"]) <= stopped_at
     stopped.is_running = True
     assert ((await fleet.revoke({}))["RootIDs"], stopped.accepts(thief.leaf)) == ([], False)
-
-
-async def hidden_agent(fleet, name=""):
-    """An agent stops, and a later one of its holder begins at another place."""
-    stopped = await stopped_agent(fleet, name)
-    await fleet.pass_time(1)
-    await fleet.sibling(stopped, "1")
-    return stopped
 
 
 async def hidden_after_the_rotation(fleet):

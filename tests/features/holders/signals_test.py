@@ -6,9 +6,7 @@ import re
 from datetime import datetime
 
 import pytest
-import pytest_asyncio
 
-from caserver.cli import main
 from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.ca.status import status_line
 from caserver.health.holders import check_holders, check_revocation, revocation_seconds
@@ -16,35 +14,20 @@ from caserver.server.api.metrics import NAMED
 from caserver.server.holders.reasons import WORDS
 from caserver.server.internode.releases import Release
 from caserver.server.state.views import risks
-from tests.contract.acl_world import MASTER, get, put
-from tests.contract.revoking import fleet_of, read
-from tests.contract.world import waiting
-from tests.features.holders.receipts_test import record_leaves
-from tests.features.revocation.api_test import HEADERS, go_below_a_company, restore, save
+from tests.testkit.api.acl_world import MASTER, get, put
+from tests.testkit.api.fleet_changes import HEADERS, go_below_a_company, restore, save
+from tests.testkit.api.revoking import fleet_of, read
+from tests.testkit.api.world import waiting
+from tests.testkit.cli import at_fleet
+from tests.testkit.cli.at_fleet import DAY, HOUR, SETTLED
 from tests.testkit.doubles.fakes import settle
+from tests.testkit.rigs.receipts import record_leaves
+
+fleet = at_fleet.fleet
+run = at_fleet.run
 
 STATUS, METRICS = "/v1/connect/ca/status", "/v1/agent/metrics?format=prometheus"
-HOUR, DAY = 3600, 86400
-SETTLED = 100  # seconds after the start of a server, or after a rotation
 PROBLEM, REMEDY = WORDS["CommandFailed"]
-
-
-@pytest_asyncio.fixture
-async def fleet():
-    async with fleet_of() as found:
-        await found.world.clock.advance(SETTLED)
-        yield found
-
-
-@pytest.fixture
-def run(fleet, capsys):
-    async def running(words, token=MASTER):
-        capsys.readouterr()
-        environ = {"CONSUL_HTTP_ADDR": "{}:{}".format(*fleet.world.server.addresses[0]), "CONSUL_HTTP_TOKEN": token}
-        await asyncio.to_thread(main, words.split(), environ)
-        return re.sub(" +", " ", "".join(capsys.readouterr()))
-
-    return running
 
 
 async def scrape(fleet):

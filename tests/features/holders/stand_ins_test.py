@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.contract.revoking import Agent, read
-from tests.features.holders import presence_test
-from tests.features.holders.restarts_test import blockers, record_a_day_ahead, start_from, stored
+from tests.testkit.api import checked_fleet
+from tests.testkit.api.holder_restarts import blockers, record_a_day_ahead, start_from, stored
+from tests.testkit.api.led_fleet import QUIET, names
+from tests.testkit.api.revoking import Agent, read
 from tests.testkit.doubles.memory_disk import MemoryDisk
-from tests.testkit.rigs.led_fleet import QUIET, names
 
-fleet = presence_test.fleet
+fleet = checked_fleet.fleet
 
 
 async def unreported(fleet, **settings):

@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, cast
 
 import pytest
 import pytest_asyncio
@@ -16,47 +15,22 @@ from structlog.testing import capture_logs
 from caserver.client import Client, ClientSettings
 from caserver.client.login import HostLogin, Login
 from caserver.common.text.times import format_time
-from caserver.pki.host_proof import make_proof
 from caserver.pki.jws import signed
 from caserver.server.internode.releases import Release
 from caserver.server.state.stored.commands import SetHost
-from tests.contract.acl_world import MASTER, get, guarded, put, stored_by
-from tests.contract.world import Response, World
-from tests.features.logins.api_test import LEAF, REFUSED, post
+from tests.testkit.api.acl_world import MASTER, get, guarded, put, stored_by
+from tests.testkit.api.hosts import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
+from tests.testkit.api.logging_in import LEAF, REFUSED
+from tests.testkit.api.world import World
 from tests.testkit.builders import acl_states, jwts
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import private_key
-
-KEY, OTHER_KEY = (cast("ec.EllipticCurvePrivateKey", private_key(name)) for name in ("ec-256", "ec-256-b"))
-JOIN = "/v1/acl/join"
-YEAR = 365 * 86400
 
 
 @pytest_asyncio.fixture
 async def world() -> AsyncIterator[World]:
     async with guarded() as found:
         yield found
-
-
-async def made(world: World, *services: str, **members: Any) -> dict[str, Any]:
-    """Create a join token."""
-    answered = await put(world, "/v1/acl/join-token", {"Services": services, **members})
-    assert answered.status == 200, answered.text
-    found: dict[str, Any] = json.loads(answered.text)
-    return found
-
-
-def proof(world: World, key: ec.EllipticCurvePrivateKey = KEY, *, later: int = 0) -> str:
-    return make_proof(key, int(world.clock.now().timestamp()) + later)
-
-
-async def join(world: World, shown: str, join_token: str = "") -> Response:
-    return await post(world, JOIN, {"Proof": shown, "JoinToken": join_token})
-
-
-async def hosts(world: World) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads((await get(world, "/v1/acl/hosts")).text)
-    return found
 
 
 async def test_a_host_gets_leaves_of_its_services_until_it_is_deleted(world: World) -> None:

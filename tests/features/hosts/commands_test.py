@@ -7,10 +7,8 @@ import socket
 from functools import partial
 
 import pytest
-import pytest_asyncio
 from msgspec.structs import replace
 
-from caserver.cli import main
 from caserver.client import Client, ClientSettings, Secret
 from caserver.client.login import HostLogin
 from caserver.common.environment import release
@@ -18,38 +16,19 @@ from caserver.common.join_string import JoinString
 from caserver.host.workload import joining
 from caserver.server.holders.attendance import LINGER
 from caserver.server.state.views.contacts import successors
-from tests.contract.acl_world import MASTER, get, guarded, made_token
-from tests.features.acl.commands_test import Session
-from tests.features.backups.api_test import unchunked
-from tests.features.hosts.api_test import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
-from tests.features.hosts.joining_test import Machine, invitation
-from tests.features.logins.commands_test import HOST
+from tests.testkit.api.acl_world import MASTER, get, made_token
+from tests.testkit.api.backups import unchunked
+from tests.testkit.api.hosts import KEY, OTHER_KEY, YEAR, hosts, join, made, proof
+from tests.testkit.cli import at_leader
+from tests.testkit.cli.at_leader import address
+from tests.testkit.cli.scripted_answers import HOST, Session
 from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.host.joining import Machine, invitation
+
+world = at_leader.world
+run = at_leader.run
 
 PRUNE = "acl host prune -silent-for=2h"
-
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded() as found:
-        yield found
-
-
-def address(world):
-    return "{}:{}".format(*world.server.addresses[0])
-
-
-@pytest.fixture
-def run(world, capsys):
-    async def running(words, code=0):
-        capsys.readouterr()
-        environ = {"CONSUL_HTTP_ADDR": address(world), "CONSUL_HTTP_TOKEN": MASTER}
-        ended = await asyncio.to_thread(main, words.split(), environ)
-        text = "".join(capsys.readouterr())
-        assert code in {None, ended}, text
-        return text
-
-    return running
 
 
 async def names(world):

@@ -7,9 +7,8 @@ from caserver.server.holders.census import Census
 from caserver.server.holders.receipt import Receipt
 from caserver.server.state.stored.login import Contact
 from caserver.server.state.views.contacts import CONTACTS_MAX, are_told_apart, has_joined_again, machines, with_contact
-from tests.features.hosts.state_test import host, rotated_with
+from tests.testkit.builders.removal_states import A, B, host, rotated_with
 from tests.testkit.builders.states import DAY, NOW
-from tests.unit.server.state.machine.removals_test import A, B
 
 
 def contact(text, at=NOW):

@@ -1,5 +1,4 @@
 import fcntl
-import json
 import ssl
 from collections import UserDict
 from concurrent.futures import ThreadPoolExecutor
@@ -15,10 +14,10 @@ from caserver.host.workload import joining
 from caserver.host.workload.access import Access
 from caserver.host.workload.files import opened
 from caserver.host.workload.settings import Settings
-from tests.features.hosts.join_string_test import JOIN
 from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.client.authorities import NEW, cas
 from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
-from tests.unit.client.authorities_test import NEW, cas
+from tests.testkit.host.join_files import JOIN, access, joined
 
 
 @pytest.mark.parametrize("first", [0, 1])
@@ -43,15 +42,6 @@ def test_a_host_does_not_join_another_ca_with_its_chosen_trust_domain(tmp_path):
             joining.join(tmp_path / "join", tmp_path, replace(wanted, state_file=tmp_path / "state"))
 
     assert {each.name for each in tmp_path.iterdir()} == {"join", "state"}
-
-
-def joined(directory, **members):
-    content = {"servers": ["https://ca1:8501"], "authorities": [], "trust_domain": "a.consul", "hosts": ["a", "b"]}
-    (directory / "joined.json").write_text(json.dumps(content | members))
-
-
-def access(directory, *servers):
-    return joining.joined_access(Access(servers, ClientSettings()), directory)
 
 
 def test_servers_of_the_settings_or_of_the_operator_are_not_replaced(tmp_path):

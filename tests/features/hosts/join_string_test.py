@@ -3,14 +3,11 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from caserver.client import ClientError, Secret
+from caserver.client import ClientError
 from caserver.client.join_file import read_join
-from caserver.common.join_string import JoinString, is_server, parse_join
+from caserver.common.join_string import is_server, parse_join
+from tests.testkit.host.join_files import JOIN, SECRET
 
-SECRET = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
-JOIN = JoinString(
-    ("ca1:8501", "[2001:db8::1]:8501"), ("a1" * 32, "b2" * 32), ("web", "db_2"), "3f0a1b2c", 1800000000, Secret(SECRET)
-)
 WORD = JOIN.reveal()
 
 

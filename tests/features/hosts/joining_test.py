@@ -1,81 +1,24 @@
 """A host joins a real leader with a join string."""
 
-import asyncio
-import json
-from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
 import pytest_asyncio
-from aiohttp import web
-from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
-from caserver.client import ClientError, ClientSettings, Secret
-from caserver.client.runtime import Runtime
+from caserver.client import ClientError
 from caserver.client.state_file import write_state
 from caserver.common.environment import SystemEntropy
-from caserver.common.join_string import JoinString
 from caserver.host.workload import joining
-from caserver.host.workload.access import Access, ClocksDiffer, leaf_hashes
-from caserver.host.workload.settings import read_settings
+from caserver.host.workload.access import ClocksDiffer, leaf_hashes
 from caserver.pki.tls import server_context
 from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.acl_world import MASTER, at, guarded
-from tests.features.hosts.api_test import hosts, made
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.hosts import hosts
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.host.identity_files import KNOWN
+from tests.testkit.host.joining import ROOTS, Machine, answering, invitation
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.unit.host.workload.restart_test import KNOWN
-
-ROOTS = "/v1/connect/ca/roots"
-
-
-class Machine:
-    """A host whose settings name the leader."""
-
-    def __init__(self, world, directory):
-        self.world, self.directory, self.state = world, directory, directory / "state"
-        self.clock = world.clock
-        self.servers = ("http://{}:{}".format(*world.server.addresses[0]),)
-        directory.mkdir(exist_ok=True)
-
-    def settings(self, services=("web",), **flags):
-        workloads = {each: {"directory": f"{self.directory}/{each}"} for each in services}
-        flags = {"state_dir": str(self.state), **flags}
-        found = read_settings([], client=ClientSettings(), flags=flags, workloads=workloads)
-        return replace(found, access=replace(found.access, servers=self.servers))
-
-    async def join(self, given, **settings):
-        (file := self.directory / "join").write_text(given.reveal())
-        runtime = Runtime(clock=self.clock)
-        return await asyncio.to_thread(joining.join, file, self.state, self.settings(**settings), runtime)
-
-    @property
-    def access(self):
-        return joining.joined_access(Access((), ClientSettings()), self.state)
-
-    def edit(self, **members):
-        file = self.state / "joined.json"
-        file.write_text(json.dumps(json.loads(file.read_text()) | members))
-
-
-async def invitation(world, server="ca1:8501", **members):
-    host = await made(world, "web")
-    expires_at, secret = int(at(host["ExpirationTime"])), Secret(host["JoinToken"])
-    return JoinString((server,), (), ("web",), host["ID"].partition("-")[0], expires_at, secret, **members)
-
-
-@asynccontextmanager
-async def answering(status, roots):
-    """Run a server that shows these roots and answers all else with ``status``; yield its address and the requested paths."""
-    paths = []
-
-    async def answer(request):
-        paths.append(request.path)
-        return web.json_response(roots, status=200 if request.path == ROOTS else status)
-
-    async with RawTestServer(answer) as server:
-        yield f"http://{server.host}:{server.port}", paths
 
 
 @pytest_asyncio.fixture

@@ -9,9 +9,9 @@ import pytest_asyncio
 
 from caserver.client import Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
 from caserver.client.login import HostLogin
-from tests.contract.acl_world import guarded
-from tests.features.hosts.api_test import YEAR, made
-from tests.features.logins.api_test import REFUSED
+from tests.testkit.api.acl_world import guarded
+from tests.testkit.api.hosts import YEAR, made
+from tests.testkit.api.logging_in import REFUSED
 from tests.testkit.doubles.fakes import ManualClock
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from caserver.health.cluster import check_hosts
-from tests.contract.cli.short_names_test import EARLIER, LATER, NOW, answered, host
+from tests.testkit.cli.scripted_answers import EARLIER, LATER, NOW, answered, host
 
 AWAY = {"Presence": "away", "AwaySince": NOW}
 FLEET = [

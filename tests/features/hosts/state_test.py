@@ -12,21 +12,11 @@ from caserver.server.state.machine.join_groups import member_of
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.acl import ACLMode, ACLState, ServiceIdentity, Token, with_hosts
 from caserver.server.state.stored.commands import DeleteHost, DeleteToken, ExpireLeaves, SetHost, SetToken
-from caserver.server.state.stored.login import HOST_METHOD, Host
+from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.results import Refused
 from caserver.server.state.views.hosts import find_host, host_title
-from tests.testkit.builders.states import DAY, NOW, applied, rotated
-from tests.unit.server.state.machine.removals_test import A, B, at_level_3
-
-
-def host(host_id, **members):
-    return replace(Host(host_id, "", ("web",), host_id.encode(), NOW, None), **members)
-
-
-def rotated_with(*hosts):
-    state = applied(rotated(at_level_3(), B), *(SetHost(each.id, NOW, each, b"", 0) for each in hosts))
-    assert len(state.acl.hosts) == len(hosts)
-    return state
+from tests.testkit.builders.removal_states import A, host, rotated_with
+from tests.testkit.builders.states import DAY, NOW, applied
 
 
 def census(state, *holders, service="web"):

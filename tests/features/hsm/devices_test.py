@@ -12,9 +12,9 @@ from caserver.errors import InvalidConfig, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.server.providers.pkcs11.device import Device
 from caserver.server.providers.pkcs11.pin import REFUSED_FILE
-from tests.features.hsm.module_test import NAME, made, provider
 from tests.testkit.programs import softhsm, tokens
 from tests.testkit.programs.vault import now
+from tests.testkit.rigs.hsm import NAME, made, provider
 from tests.testkit.rigs.nodes import CLUSTER_ID
 
 pytestmark = pytest.mark.program

@@ -36,13 +36,13 @@ from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.commands import RaiseLevel
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.model import CAState, PendingCleanup
-from tests.features.backups.schedule_test import files, newest, started
-from tests.features.hsm.provider_test import Lab, server
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.token import MemoryModule, MemoryToken
 from tests.testkit.rigs.assembled import assembled
+from tests.testkit.rigs.backup_schedule import files, newest, started
+from tests.testkit.rigs.hsm import Lab, server
 from tests.testkit.rigs.nodes import CLUSTER_ID, DAY, KEYRING, WithoutHandshakes, active, running
 
 VAULT = {"Address": "https://v", "Token": "s.t", "RootPKIPath": "root", "IntermediatePKIPath": "inter"}

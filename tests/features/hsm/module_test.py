@@ -7,24 +7,19 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from caserver.common.environment import InlineWorkers, SystemClock, SystemEntropy
 from caserver.errors import InvalidConfig, ProviderUnavailable
 from caserver.pki.certificates import describe
-from caserver.pki.keys import public_key_der
 from caserver.server.providers.pkcs11.device import Device
-from caserver.server.providers.pkcs11.factory import Pkcs11Factory
 from caserver.server.providers.pkcs11.pin import REFUSED_FILE, UNANSWERED_FILE
 from caserver.server.state.stored.model import KeyName
-from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.programs import softhsm
 from tests.testkit.programs.vault import now
-from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN, operator_root
+from tests.testkit.rigs.hsm import NAME, made, provider
+from tests.testkit.rigs.nodes import operator_root
 
 pytestmark = pytest.mark.program
-
-NAME = KeyName("pkcs11", "caserver-2a3b4c5d-0011223344556677", made=True)
 
 
 @pytest.fixture
@@ -49,11 +44,6 @@ async def start(access, tmp_path):
             return module
 
         yield started
-
-
-async def made(device):
-    """Make a key, and return the arguments of ``check``."""
-    return NAME.label, public_key_der((await device.create(NAME, "ec", 256)).key.public_key())
 
 
 def children(access):
@@ -88,12 +78,6 @@ async def test_a_foreign_key_with_the_same_label_is_neither_used_nor_destroyed(h
     assert hsm.tool("--list-objects") == before
     with pytest.raises(ProviderUnavailable, match="has another key with the label"):
         await device.check(*key)
-
-
-def provider(module, **config):
-    factory = Pkcs11Factory(module, clock=SystemClock(), entropy=SystemEntropy(), workers=InlineWorkers())
-    names = {"trust_domain": TRUST_DOMAIN, "cluster_id": CLUSTER_ID}
-    return factory.build(parse_initial("pkcs11", config), **names, root=None, signing_key=None)
 
 
 @pytest.mark.parametrize(("key_type", "expected"), [("EC:secp521r1", ("ec", 521)), ("rsa:2048", ("rsa", 2048))])

@@ -3,13 +3,11 @@
 import json
 import random
 import re
-from dataclasses import dataclass
 
 import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from caserver.common.environment import InlineWorkers
 from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidConfig, PermissionDenied, ProviderUnavailable
 from caserver.pki.certificates import describe
@@ -21,94 +19,37 @@ from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
     InstallChain,
-    MakeCSR,
     ReadCleanups,
     RotateRoot,
     UndoRotation,
     WithdrawRoot,
 )
-from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.jobs import Create
 from caserver.server.replication.key_change import KeyHistory
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.device_keys import keys_in_use, with_released_keys
-from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.acl import ACLMode
-from caserver.server.state.stored.commands import ACLInitialize, RestoreChunk, RestoreCommit
-from caserver.server.state.views.restore_report import restore_report
+from caserver.server.state.stored.commands import ACLInitialize
 from tests.testkit.builders.acl_states import MANAGEMENT
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.formats import parse_initial, parse_update
 from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.doubles.token import MemoryModule, MemoryToken
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import key_pem, private_key
+from tests.testkit.rigs.hsm import Lab, server
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
     DAY,
     KEYRING,
-    Node,
     active,
-    build_node,
     initial_configuration,
     operator_root,
     running,
     split_chain,
-    why_not,
 )
-
-
-def server(log, module, clock, *, vault=None, **options):
-    providers = {"consul": BuiltinFactory(clock, SeededEntropy(2), InlineWorkers()), "pkcs11": module.factory(clock)}
-    return build_node(log, clock=clock, providers=providers | ({"vault": vault.factory()} if vault else {}), **options)
-
-
-@dataclass
-class Lab:
-    node: Node
-    module: MemoryModule
-
-    @property
-    def token(self):
-        return self.module.token
-
-    @property
-    def label(self):
-        return active(self.node).key_name.label
-
-    @property
-    def given(self):
-        return json.loads(self.node.state.configuration.stored.given)
-
-    async def update(self, provider=None, *, top=None, dry_run=False, **config):
-        body = json.dumps({"Config": config, **({"Provider": provider} if provider else {}), **(top or {})})
-        return await self.node.change(ChangeConfiguration(body=Secret(body), patch=True, dry_run=dry_run))
-
-    async def csr(self, **options):
-        return (await self.node.execute(Caller(), MakeCSR(**options))).csr
-
-    async def install(self, company, csr=None, **options):
-        chain = company.pem + company.sign(csr or await self.csr(), days=365)
-        return await self.node.change(InstallChain(chain, **options))
-
-    async def keys_after(self, seconds=120):
-        """Return the labels of the made keys when the cleanups have run."""
-        await self.node.clock.advance(seconds)
-        return set(self.token.made)
-
-    async def signs(self):
-        (leaf,) = await self.node.sign("web")
-        return [why_not(leaf, root.pem, self.node.clock.now()) for root in self.node.state.roots].count(None)
-
-    async def restore(self, backup):
-        before, now, name = self.node.state, int(self.node.clock.now().timestamp()), self.node.entropy.bytes(8).hex()
-        piece = b"".join(encode_state(backup)).decode("latin-1")
-        self.node.log.commit(RestoreChunk(name, now, 0, piece, tuple(keys_in_state(backup))))
-        self.node.log.commit(RestoreCommit(name, now, 1, next_digest(EMPTY_DIGEST, piece)))
-        await settle()
-        return " ".join(restore_report(before, backup, self.node.state, now, is_own=True).warnings)
 
 
 @pytest_asyncio.fixture

@@ -6,7 +6,7 @@ from caserver.errors import InvalidConfig
 from caserver.server.config.device_settings import DeviceSettings
 from caserver.server.providers.pkcs11.labels import trial_label
 from tests.testkit.builders.formats import parse_initial
-from tests.unit.server.config.agent_config_test import SINGLE, faults, load
+from tests.testkit.builders.server_configs import SINGLE, faults, load
 
 DEVICE = {"module": "/opt/vendor/lib.so", "token": "mesh", "pin_file": "/etc/caserver/pin"}
 

@@ -15,10 +15,10 @@ from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.ports import KeyReport
 from caserver.server.state.machine.sealing import erases, keys_in_state
-from tests.contract.acl_world import MASTER, get, guarded, put, secret_of, stored_by
-from tests.contract.partners import Side, internet, secret
-from tests.contract.revoking import read
-from tests.contract.world import waiting
+from tests.testkit.api.acl_world import MASTER, get, guarded, put, secret_of, stored_by
+from tests.testkit.api.partners import Side, internet, secret
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import waiting
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 
 JWT, URL, DAY = "/v1/connect/ca/jwt", "https://id.example.org", 86400

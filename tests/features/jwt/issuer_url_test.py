@@ -10,9 +10,9 @@ from caserver.cli.ca.issuer_check import check_issuer
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import Parsed
 from caserver.server.authority.jwts.issuer_url import lost_server, wrong_port
-from tests.contract.acl_world import get, guarded, put
-from tests.contract.partners import Side, internet
-from tests.contract.revoking import read
+from tests.testkit.api.acl_world import get, guarded, put
+from tests.testkit.api.partners import Side, internet
+from tests.testkit.api.revoking import read
 from tests.testkit.doubles.fake_ca import FakeCA, Refusal, serving
 
 ISSUER, URL = "/v1/connect/ca/jwt-issuer", "https://id.example.org"

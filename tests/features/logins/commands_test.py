@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
-from tests.features.acl.commands_test import Session
 from tests.testkit.builders import jwts
+from tests.testkit.cli.scripted_answers import HOST, Session
 from tests.testkit.doubles.scripted import scripted_server
 
 RULE_ID = "3b30378e-f274-f343-1cb3-b51f1711e609"
@@ -71,17 +71,6 @@ SHOWN_RULES = f"""\
    Modify Index: 372
 
 """
-HOST = {
-    "ID": "11111111-2222-3333-4444-555555555555",
-    "JoinToken": "00a3d4e5-0000-4000-8000-000000000001",
-    "Description": "rack 7",
-    "Services": ["web", "db"],
-    "Joined": False,
-    "ExpirationTime": "2026-11-23T12:25:49Z",
-    "CreateTime": "2026-11-23T11:25:49Z",
-    "CreateIndex": 5,
-    "ModifyIndex": 5,
-}
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ from caserver.common.environment import SystemClock
 from caserver.host.signer.https import HTTPS
 from caserver.host.signer.settings import APIServer
 from caserver.host.workload.machines.jwts import jwt_of
-from tests.features.logins.client_test import Rig
 from tests.testkit.builders import jwts
+from tests.testkit.client.logins import Rig
 from tests.testkit.doubles.scripted import scripted_server
-from tests.unit.pki.tls_test import ROOT
+from tests.testkit.traffic.memory_tls import ROOT
 
 JWT = jwts.sign(jwts.claims_at(0))
 INDENTED = f"ewogImFsZyI6ICJFUzI1NiIKfQ.{JWT.partition('.')[2]}"  # its header begins with a line break

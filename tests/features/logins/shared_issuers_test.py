@@ -4,18 +4,17 @@ import json
 
 import pytest
 
-from tests.contract.acl_world import put
-from tests.contract.revoking import read
-from tests.features.logins import warnings_test
-from tests.features.logins.api_test import RULE
-from tests.features.machines.clouds_test import attempt
-from tests.features.machines.rig import join, log_in, put_rule
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.logging_in import RULE
+from tests.testkit.api.machines import attempt, join, log_in, put_rule
+from tests.testkit.api.revoking import read
 from tests.testkit.builders import jwts
 from tests.testkit.builders.cloud_jwts import GITHUB, github
+from tests.testkit.cli import at_leader, auth_methods
 
-world = warnings_test.world
-run = warnings_test.run
-write = warnings_test.write
+world = auth_methods.world
+run = at_leader.run
+write = auth_methods.write
 
 OPEN = "is open to other customers of GitHub Actions"
 

@@ -6,36 +6,21 @@ import socket
 import ssl
 
 import pytest
-import pytest_asyncio
 
 from caserver.server.internode.releases import Release
-from tests.contract.acl_world import guarded, put
-from tests.contract.revoking import read
-from tests.features.hosts import commands_test
-from tests.features.logins.api_test import METHOD
-from tests.features.machines.rig import CLAIM, joined, jwt_of, log_in, put_rule
+from tests.testkit.api.acl_world import guarded, put
+from tests.testkit.api.logging_in import METHOD
+from tests.testkit.api.machines import CLAIM, joined, jwt_of, log_in, put_rule
+from tests.testkit.api.revoking import read
 from tests.testkit.builders import jwts
 from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.cli import at_leader, auth_methods
 from tests.testkit.doubles.scripted import scripted_server
 
-run = commands_test.run
+world = auth_methods.world
+write = auth_methods.write
 
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded(dev=False, node="n2") as follower:
-        yield follower
-
-
-@pytest.fixture
-def write(run, tmp_path):
-    async def warnings(words, **members):
-        file = tmp_path / "config.json"
-        file.write_text(json.dumps(jwts.config(**members)))
-        printed = await run(f"auth-methods {words} -config=@{file}")
-        return [line for line in printed.splitlines() if line.startswith("Warning: ")]
-
-    return warnings
+run = at_leader.run
 
 
 @pytest.fixture

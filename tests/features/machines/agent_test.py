@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 import pytest_asyncio
 
-from caserver.client import Client, ClientError, ClientSettings
+from caserver.client import ClientError, ClientSettings
 from caserver.client.runtime import Runtime
 from caserver.client.servers import is_outage
 from caserver.client.state_file import write_state
@@ -18,53 +18,22 @@ from caserver.common.join_string import MachineString, parse_invitation
 from caserver.common.workers import DetachedWorkers
 from caserver.errors import InvalidConfig
 from caserver.host.workload import joining
-from caserver.host.workload.access import credentials_of, leaf_hashes
-from caserver.host.workload.join_attempts import first_join, note_return
+from caserver.host.workload.access import leaf_hashes
+from caserver.host.workload.join_attempts import first_join
 from caserver.host.workload.machines.departure import is_shutting_down
 from caserver.host.workload.machines.jwts import jwt_of as read_jwt
 from caserver.host.workload.settings import read_settings
-from tests.contract.revoking import read
-from tests.features.hosts.api_test import hosts
-from tests.features.hosts.joining_test import Machine, answering, invitation
-from tests.features.logins.api_test import post
-from tests.features.machines.rig import delete, jwt_of, readmit
+from tests.testkit.api.hosts import hosts
+from tests.testkit.api.logging_in import post
+from tests.testkit.api.machines import delete, jwt_of, readmit
+from tests.testkit.api.revoking import read
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.host.identity_files import KNOWN
+from tests.testkit.host.joining import STRING, Instance, Machine, answering, invitation
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.unit.host.workload.restart_test import KNOWN
 
-STRING = MachineString(("ca1:8501",), (), "cloud")
 JWT = jwts.sign(jwts.claims_at(0))
-
-
-class Instance(Machine):
-    """A machine whose platform writes its JWT into a file."""
-
-    def __init__(self, world, directory, name="vm-1"):
-        super().__init__(world, directory)
-        self.name, self.jwt = name, directory / "jwt"
-        self.refresh()
-
-    def refresh(self):
-        self.jwt.write_text(jwt_of(self.world, self.name))
-
-    def settings(self, **flags):
-        return super().settings(**{"jwt_file": str(self.jwt)} | flags)
-
-    def start(self, address=None):
-        """Return the credentials of a new process."""
-        settings = self.settings()
-        access = joining.joined_access(settings.access, self.state)
-        call = Client(ClientSettings(address=address or self.servers[0])).call
-        return credentials_of(access, call, Runtime(clock=self.clock), lambda answer: note_return(settings, answer))
-
-    async def log_in(self, login):
-        """Return the name of the host for which the next token is."""
-        await self.world.clock.advance(31)  # the longest pause between two logins
-        login.refused(login._secret)
-        await asyncio.to_thread(login.token)
-        acl = self.world.log.state.acl
-        return acl.host(max(acl.tokens.values(), key=lambda each: each.create_index).subject).name
 
 
 @pytest_asyncio.fixture

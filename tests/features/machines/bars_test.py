@@ -20,11 +20,10 @@ from caserver.server.state.stored.login import Bar, Principal
 from caserver.server.state.stored.machine_commands import AddBar
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.results import Refused
-from tests.contract.acl_world import get, made_token, put, secret_of
-from tests.contract.revoking import fleet_of, read
-from tests.features.hosts.api_test import YEAR, hosts
-from tests.features.logins.api_test import LEAF
-from tests.features.machines.rig import (
+from tests.testkit.api.acl_world import get, made_token, put, secret_of
+from tests.testkit.api.hosts import YEAR, hosts
+from tests.testkit.api.logging_in import LEAF
+from tests.testkit.api.machines import (
     bars,
     delete,
     join,
@@ -39,6 +38,7 @@ from tests.features.machines.rig import (
     save,
     set_up,
 )
+from tests.testkit.api.revoking import fleet_of, read
 from tests.testkit.builders import jwts
 
 

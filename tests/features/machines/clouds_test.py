@@ -13,12 +13,12 @@ from structlog.testing import capture_logs
 
 from caserver.common.programs import read_command
 from caserver.server.acl.selector import Values, parse_selector, requires_own_value
-from tests.contract.acl_world import guarded, put
-from tests.contract.revoking import read
-from tests.features.hosts.api_test import hosts
-from tests.features.logins.api_test import METHOD
-from tests.features.machines.rig import delete, join, log_in, put_method, put_rule
-from tests.testkit.builders.cloud_jwts import AWS, AZURE, AZURE_GROUP, GOOGLE, aws, azure, config_of, google, signed
+from tests.testkit.api.acl_world import guarded, put
+from tests.testkit.api.hosts import hosts
+from tests.testkit.api.logging_in import METHOD
+from tests.testkit.api.machines import attempt, delete, join, log_in, put_method, put_rule
+from tests.testkit.api.revoking import read
+from tests.testkit.builders.cloud_jwts import AWS, AZURE, AZURE_GROUP, GOOGLE, aws, azure, config_of, google
 from tests.testkit.manual import page
 from tests.testkit.seeds import seeded
 
@@ -46,10 +46,6 @@ async def create(world, cloud, **changes):
 async def admit(world, cloud, **changes):
     read(await create(world, cloud, **changes))
     read(await put_rule(world, selector=selector_of(cloud), service="shop"))
-
-
-async def attempt(world, claims, send=join):
-    return await send(world, signed(claims, world.clock.now().timestamp()))
 
 
 STRANGERS = {

@@ -2,10 +2,10 @@
 
 import json
 
-from tests.contract.revoking import read
-from tests.features.hosts.commands_test import run  # noqa: F401 - a fixture
-from tests.features.logins.api_test import post
-from tests.features.machines.rig import bars, join, joined, jwt_of, log_in, set_up
+from tests.testkit.api.logging_in import post
+from tests.testkit.api.machines import bars, join, joined, jwt_of, log_in, set_up
+from tests.testkit.api.revoking import read
+from tests.testkit.cli.at_leader import run  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

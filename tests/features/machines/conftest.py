@@ -1,7 +1,7 @@
 import pytest_asyncio
 
-from tests.contract.acl_world import guarded
-from tests.features.machines.rig import set_up
+from tests.testkit.api.acl_world import guarded
+from tests.testkit.api.machines import set_up
 
 
 @pytest_asyncio.fixture

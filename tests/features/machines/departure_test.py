@@ -6,11 +6,11 @@ import pytest_asyncio
 from caserver.pki.host_proof import make_proof
 from caserver.server.replication.key_change import hosts_behind, steps_for_clients
 from caserver.server.state.views.lifecycle import EXPIRED_KEPT
-from tests.contract.acl_world import MASTER, at, get, put
-from tests.contract.revoking import fleet_of, read
-from tests.features.hosts.api_test import JOIN, hosts
-from tests.features.logins.api_test import post
-from tests.features.machines.rig import delete, join, joined, jwt_of, log_in, prove, restore, save, set_up
+from tests.testkit.api.acl_world import MASTER, at, get, put
+from tests.testkit.api.hosts import JOIN, hosts
+from tests.testkit.api.logging_in import post
+from tests.testkit.api.machines import delete, join, joined, jwt_of, log_in, prove, restore, save, set_up
+from tests.testkit.api.revoking import fleet_of, read
 
 LEAVE = "/v1/acl/leave"
 

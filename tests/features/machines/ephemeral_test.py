@@ -6,11 +6,11 @@ from structlog.testing import capture_logs
 from caserver.host.workload.process import warn_of_single_run
 from caserver.server.internode.releases import Release
 from caserver.server.state.views.lifecycle import EXPIRED_KEPT
-from tests.contract.acl_world import guarded
-from tests.contract.revoking import read
-from tests.features.hosts.api_test import hosts
-from tests.features.machines.agent_test import STRING, Instance
-from tests.features.machines.rig import HEADERS, restore, save, set_up
+from tests.testkit.api.acl_world import guarded
+from tests.testkit.api.hosts import hosts
+from tests.testkit.api.machines import HEADERS, restore, save, set_up
+from tests.testkit.api.revoking import read
+from tests.testkit.host.joining import STRING, Instance
 
 HOUR = 3600
 

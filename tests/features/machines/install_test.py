@@ -7,7 +7,7 @@ from caserver.common.join_string import JoinString, MachineString
 from caserver.common.settings.document import read
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from tests.contract.cli.install_test import WEB, WORKLOAD, System
+from tests.testkit.cli.installing import WEB, WORKLOAD, System
 
 STORED, COMMAND = "etc/caserver/machine.join", "-jwt-command=cat '/run/a ${b}'"
 STRING = MachineString(("127.0.0.1:1",), (), "cloud")

@@ -6,12 +6,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.server.state.machine.codec import decode_state, encode_state
-from tests.contract.acl_world import get, guarded, put, secret_of, stored_by
-from tests.contract.revoking import new_key, read
-from tests.features.hosts.api_test import hosts, made, proof
-from tests.features.hosts.api_test import join as join_by_token
-from tests.features.logins.api_test import LEAF, REFUSED, fresh
-from tests.features.machines.rig import (
+from tests.testkit.api.acl_world import get, guarded, put, secret_of, stored_by
+from tests.testkit.api.hosts import hosts, made, proof
+from tests.testkit.api.hosts import join as join_by_token
+from tests.testkit.api.logging_in import LEAF, REFUSED, fresh
+from tests.testkit.api.machines import (
     CLAIM,
     delete,
     join,
@@ -25,6 +24,7 @@ from tests.features.machines.rig import (
     save,
     set_up,
 )
+from tests.testkit.api.revoking import new_key, read
 from tests.testkit.builders import jwts
 from tests.testkit.judges.leaks import leaks
 

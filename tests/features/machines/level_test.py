@@ -5,10 +5,10 @@ import pytest_asyncio
 from caserver.server.internode.releases import Release
 from caserver.server.node.frames import decode_request
 from caserver.server.operations.login import RemoveHost
-from tests.contract.acl_world import guarded, put
-from tests.contract.revoking import REVOKE, Fleet, read
-from tests.features.logins.api_test import post
-from tests.features.machines.rig import bars, delete, join, jwt_of, log_in, put_method, set_up
+from tests.testkit.api.acl_world import guarded, put
+from tests.testkit.api.logging_in import post
+from tests.testkit.api.machines import bars, delete, join, jwt_of, log_in, put_method, set_up
+from tests.testkit.api.revoking import REVOKE, Fleet, read
 from tests.testkit.judges.leaks import leaks
 
 

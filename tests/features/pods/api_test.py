@@ -2,7 +2,6 @@
 
 import json
 import re
-import uuid
 from datetime import datetime
 
 import pytest
@@ -10,7 +9,7 @@ import pytest_asyncio
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from msgspec.structs import replace
 
-from caserver.common.pod_times import PROJECTION, REFRESH_DELAY
+from caserver.common.pod_times import PROJECTION
 from caserver.common.text.fields import Secret
 from caserver.pki.certificates import load_certificate, public_key_der, uri_sans
 from caserver.pki.keys import public_key_der as der_of
@@ -22,18 +21,15 @@ from caserver.server.internode.releases import Release
 from caserver.server.node.pod_chains import PodChains
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.state.stored.model import HOUR
-from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
-from tests.contract.revoking import Fleet, fleet_of, new_key, read
-from tests.contract.world import running
+from tests.testkit.api.acl_world import MASTER, get, made_token, put, secret_of
+from tests.testkit.api.pods import PODS, RENEWAL, RESTART, ask, behind, change, pod, restart, sign, signer_of, tell
+from tests.testkit.api.revoking import Fleet, fleet_of, new_key, read
+from tests.testkit.api.world import running
 from tests.testkit.builders import mesh
 from tests.testkit.builders.pods import proven, stub_csr
 from tests.testkit.builders.states import issue
 from tests.testkit.judges.paths import verify_whole_chain
 from tests.testkit.rigs.nodes import split_chain
-
-PODS = "/v1/connect/ca/pods"
-RESTART = "  kubectl -n shop rollout restart deployment/web"
-RENEWAL = HOUR - 60 + REFRESH_DELAY + PROJECTION  # seconds after the signature; a leaf begins a minute before it
 
 
 @pytest_asyncio.fixture
@@ -42,48 +38,8 @@ async def fleet():
         yield found
 
 
-def pod(name="web-1", **members):
-    uid = str(uuid.uuid5(uuid.NAMESPACE_DNS, name))
-    return {"Namespace": "shop", "Name": name, "UID": uid, "Workload": "deployment/web", "Service": "web", **members}
-
-
 def with_proof(wanted, key, uid=""):
     return wanted | dict(zip(("PublicKey", "Proof"), proven(key, uid or wanted["UID"]), strict=True))
-
-
-async def ask(fleet, *pods, token=MASTER, **members):
-    pods = [each if {"CSR", "PublicKey"} & each.keys() else {**each, "CSR": stub_csr(new_key())} for each in pods]
-    return await put(fleet.world, f"{PODS}/sign", {"Cluster": "one", "Pods": pods, **members}, token)
-
-
-async def sign(fleet, wanted, *, is_delivered=True, **options):
-    (result,) = read(await ask(fleet, wanted, **options))
-    assert "Error" not in result, result
-    if is_delivered:
-        await tell(fleet, Delivered=[{"UID": wanted["UID"], "SerialNumber": result["SerialNumber"]}])
-    return result
-
-
-async def tell(fleet, token=MASTER, **members):
-    assert (await put(fleet.world, f"{PODS}/report", {"Cluster": "one", **members}, token)).status == 200
-
-
-async def change(fleet, verb):
-    return read(await put(fleet.world, f"/v1/connect/ca/{verb}"))
-
-
-async def signer_of(fleet, token=MASTER):
-    return f"signer: token/{read(await get(fleet.world, '/v1/acl/token/self', token))['AccessorID']}"
-
-
-async def restart(fleet, token=MASTER):
-    return f"{RESTART}  # {await signer_of(fleet, token)}"
-
-
-async def behind(fleet):
-    found = read(await get(fleet.world, "/v1/connect/ca/leaves?root=former"))
-    assert found["Unknown"] == ""
-    return [each["Holder"] for service in found["Leaves"] for each in service["Behind"]]
 
 
 async def later(fleet, seconds):

@@ -5,9 +5,9 @@ import pytest
 from caserver.server.holders.pod_table import SIGNERS_MAX, PodTable
 from caserver.server.holders.pods import Signer
 from caserver.server.state.stored.model import HOUR
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import fleet_of, read
-from tests.features.pods.api_test import PODS, RENEWAL, ask, behind, change, pod, restart, sign, signer_of
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.pods import PODS, RENEWAL, ask, behind, change, pod, restart, sign, signer_of
+from tests.testkit.api.revoking import fleet_of, read
 
 COREDNS = pod("coredns", Namespace="kube-system", Workload="deployment/coredns", Service="db")
 

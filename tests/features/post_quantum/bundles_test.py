@@ -11,15 +11,15 @@ from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.commands import AddPartner, BeginChange
 from caserver.server.state.stored.results import Applied, Refused
-from tests.contract.acl_world import get
-from tests.contract.partners import internet
-from tests.contract.revoking import read
-from tests.features.federation.bundle_endpoints_test import BUNDLE, EU, WEB, document, serve
-from tests.features.hosts import commands_test as hosts_test
 from tests.features.post_quantum.rig import CA, EC, MLDSA, NEW, configure, to_mldsa
+from tests.testkit.api.acl_world import get
+from tests.testkit.api.bundle_endpoints import BUNDLE, EU, WEB, document, serve
+from tests.testkit.api.partners import internet
+from tests.testkit.api.revoking import read
+from tests.testkit.cli import at_leader
 
 NO_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
-run = hosts_test.run
+run = at_leader.run
 
 
 @pytest_asyncio.fixture

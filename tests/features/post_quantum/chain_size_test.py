@@ -9,9 +9,9 @@ from caserver.pki.chain import CROSS_SIGNED_BYTES_MAX, OVERLAP_MIN
 from caserver.pki.sizes import der_bytes
 from caserver.server.raft.engine import COMMAND_BYTES_MAX
 from caserver.server.state.machine.codec import encode_command
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import read
 from tests.features.post_quantum.rig import CA, EC, MLDSA, able_fleet, configure, to_mldsa, with_trial
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.revoking import read
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain
 from tests.testkit.seeds import seeded

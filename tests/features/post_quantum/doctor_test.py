@@ -16,13 +16,13 @@ from caserver.pki.csr import make_csr
 from caserver.pki.keys import encode_pem
 from caserver.pki.post_quantum.library import TLSLibrary, has_mldsa
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
-from tests.contract.acl_world import get, put
-from tests.contract.revoking import read
-from tests.features.hosts import commands_test as hosts_test
 from tests.features.post_quantum.rig import CA, OLD, able_fleet, to_mldsa, with_trial
+from tests.testkit.api.acl_world import get, put
+from tests.testkit.api.revoking import read
+from tests.testkit.cli import at_leader
 from tests.testkit.programs.new_openssl import PYTHON, needs_new_openssl
 
-run = hosts_test.run
+run = at_leader.run
 
 
 @pytest.fixture

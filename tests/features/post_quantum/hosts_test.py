@@ -20,13 +20,13 @@ from caserver.pki import tls
 from caserver.pki.effect_report import TAG_LENGTH, Obstacle
 from caserver.pki.post_quantum import trial
 from caserver.pki.post_quantum.library import has_mldsa
-from tests.features.federation.agent_test import HurriedClock, listens, running, settings_of, until
 from tests.features.post_quantum.rig import key_of
+from tests.testkit.client.identities import issuer, shake
 from tests.testkit.doubles.fake_ca import GRANTS, LOOPBACK, FakeCA, Refusal, serving
 from tests.testkit.doubles.partners import SPIFFE_BUNDLE, Federation
+from tests.testkit.host.federated_agent import HurriedClock, listens, running, settings_of, until
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient
-from tests.unit.client.identity_test import issuer, shake
 
 EC, MLDSA = ("ec", 256), ("mldsa", 44)
 SDS = "/envoy.service.secret.v3.SecretDiscoveryService/FetchSecrets"

@@ -17,9 +17,9 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.authority.rotation.former_roots import configuration_with
 from caserver.server.operations.ca import ServiceKey, SignForClients
 from caserver.server.state.views.leaf_contents import OUTDATED
-from tests.contract.acl_world import MASTER, get, put
-from tests.contract.revoking import new_key, read
 from tests.features.post_quantum.rig import CA, EC, MLDSA, able_fleet, configure, key_of, to_mldsa, with_trial
+from tests.testkit.api.acl_world import MASTER, get, put
+from tests.testkit.api.revoking import new_key, read
 from tests.testkit.rigs.nodes import operator_root, split_chain
 
 P256 = ("ec", 256)

@@ -19,9 +19,9 @@ from caserver.server.node.frames import encode_answer
 from caserver.server.node.held_chains import LONG_CHAIN
 from caserver.server.operations.ca import LEAVES_MAX, LeavesSigned, SignLeaves
 from caserver.server.state.stored.commands import IssueLeaves
-from tests.contract.acl_world import MASTER, get, put
-from tests.contract.revoking import new_key, read
 from tests.features.post_quantum.rig import CA, MLDSA, able_fleet
+from tests.testkit.api.acl_world import MASTER, get, put
+from tests.testkit.api.revoking import new_key, read
 from tests.testkit.rigs.nodes import split_chain
 
 LEAF = "/v1/agent/connect/ca/leaf"

@@ -12,8 +12,8 @@ from caserver.server.api.consent import while_awaited
 from caserver.server.operations.grants import ChangeKeyGrant, Names
 from caserver.server.operations.post_quantum import Consent
 from caserver.server.state.stored.commands import SetTrial
-from tests.contract.acl_world import MASTER
 from tests.features.post_quantum.rig import able_fleet, to_mldsa
+from tests.testkit.api.acl_world import MASTER
 
 CALLER = Caller(Secret(MASTER), request_id="a" * 32)
 REQUEST = ChangeKeyGrant("web", Names(), None, key_type="mldsa-65", consent=Consent(unchecked=True))

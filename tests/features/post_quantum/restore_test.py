@@ -14,18 +14,18 @@ from caserver.server.internode.releases import Release
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.registry import config_formats
 from caserver.server.state.stored.commands import SetTrial
-from tests.contract.acl_world import MASTER, get
-from tests.contract.partners import Side
-from tests.contract.revoking import read
-from tests.contract.world import START
-from tests.features.federation.bundle_endpoints_test import EU, document
-from tests.features.hosts import commands_test as hosts_test
 from tests.features.post_quantum.rig import CA, EC, MLDSA, OLD, able_fleet, configure, key_of, to_mldsa, with_trial
+from tests.testkit.api.acl_world import MASTER, get
+from tests.testkit.api.bundle_endpoints import EU, document
+from tests.testkit.api.partners import Side
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import START
+from tests.testkit.cli import at_leader
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 FILE = {"TrustDomain": "eu.example", "Profile": "file", "Bundle": document(EU)}
 OTHER_ID = "99999999-1111-4222-8333-444455556666"
-run = hosts_test.run
+run = at_leader.run
 
 
 @pytest_asyncio.fixture

@@ -8,8 +8,8 @@ from cryptography import x509
 
 from caserver.pki.keys import key_info
 from caserver.pki.post_quantum.library import TLSLibrary
-from tests.contract.acl_world import MASTER
-from tests.contract.revoking import Agent, fleet_of, read
+from tests.testkit.api.acl_world import MASTER
+from tests.testkit.api.revoking import Agent, fleet_of, read
 
 CA = "/v1/connect/ca"
 NEW, OLD = TLSLibrary("OpenSSL 3.5.0", has_mldsa=True), TLSLibrary("OpenSSL 3.0.0", has_mldsa=False)

@@ -12,10 +12,10 @@ from caserver.pki.certificates import is_issued_by, load_certificate, read_all, 
 from caserver.server.internode.releases import Release
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.stored.commands import SetTrial
-from tests.contract.acl_world import MASTER, get, put, stored_by
-from tests.contract.revoking import read
-from tests.contract.world import closed
 from tests.features.post_quantum.rig import CA, EC, MLDSA, NEW, OLD, able_fleet, configure, key_of, to_mldsa, with_trial
+from tests.testkit.api.acl_world import MASTER, get, put, stored_by
+from tests.testkit.api.revoking import read
+from tests.testkit.api.world import closed
 from tests.testkit.rigs.nodes import operator_root
 
 

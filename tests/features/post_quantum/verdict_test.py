@@ -11,11 +11,11 @@ from caserver.client.probe import Handshake
 from caserver.common.net.tls_errors import GreetsFirst
 from caserver.pki.certificates import read_first, uri_sans
 from caserver.pki.post_quantum.trial import PATH, Trial, Verdict
-from tests.contract.acl_world import put
-from tests.contract.revoking import read
 from tests.features.post_quantum.rig import able_fleet
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.revoking import read
 from tests.testkit.doubles.identities import Host
-from tests.testkit.rigs.effect_rig import CHECK, Rig
+from tests.testkit.host.effect_rig import CHECK, Rig
 
 ECDSA, MLDSA_65 = bytes.fromhex("0403"), bytes.fromhex("0905")
 EXPIRED, WRONG_SIGNATURE = "SSLV3_ALERT_CERTIFICATE_EXPIRED", "TLSV1_ALERT_DECRYPT_ERROR"

@@ -10,41 +10,17 @@ from caserver.server.internode.releases import Release
 from caserver.server.state.machine.removals import barred_roots
 from caserver.server.state.stored.commands import ActivateRoot, BeginRevocation, IssueLeaves
 from caserver.server.state.stored.model import Stolen
-from tests.contract.acl_world import MASTER, get, made_token, put, secret_of
-from tests.contract.revoking import fleet_of, read
-from tests.features.backups.api_test import unchunked
-from tests.features.hosts.api_test import made
-from tests.testkit.builders.company import Company
+from tests.testkit.api.acl_world import MASTER, get, made_token, put, secret_of
+from tests.testkit.api.fleet_changes import HEADERS, count, go_below_a_company, restore, save
+from tests.testkit.api.hosts import made
+from tests.testkit.api.revoking import fleet_of, read
 from tests.testkit.doubles.fakes import settle
-
-HEADERS = {"X-Consul-Token": MASTER}
 
 
 @pytest_asyncio.fixture
 async def fleet():
     async with fleet_of() as found:
         yield found
-
-
-async def save(fleet):
-    return unchunked((await get(fleet.world, "/v1/snapshot")).body)
-
-
-async def restore(fleet, backup):
-    assert (await fleet.world.fetch("PUT", "/v1/snapshot", HEADERS, backup)).status == 200
-    await settle()
-
-
-async def go_below_a_company(fleet):
-    """Return the ID of its root."""
-    company = Company.root(fleet.world.clock.now())
-    chain = company.sign(read(await put(fleet.world, "/v1/connect/ca/csr"))["CSR"]) + company.pem
-    read(await fleet.world.fetch("PUT", "/v1/connect/ca/install-chain", HEADERS, chain.encode()))
-    return fleet.state.active_root.id
-
-
-def count(fleet, kind):
-    return sum(isinstance(command, kind) for command, _ in fleet.world.leader_log.entries)
 
 
 @pytest.mark.quick(cases=3)

@@ -10,21 +10,11 @@ from caserver.cli import main
 from caserver.cli.ca.holders import OUTAGE_MAX
 from caserver.cli.ca.revoke import Run
 from caserver.cli.frame.flags import CommandFailed
-from caserver.client import UnexpectedResponse
-from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.cli import older_revocations
+from tests.testkit.cli.older_revocations import DONE, failure, queries
 
-DONE = {
-    "Stolen": ["host web-1"],
-    "RootIDs": [],
-    "Steps": [],
-    "Warnings": [],
-    "ValidUntil": None,
-    "MayWithdraw": False,
-    "ReissueSeconds": 0,
-    "HoldersBehind": 0,
-    "Behind": [],
-    "Unknown": "",
-}
+server = older_revocations.server
+
 READY = DONE | {"RootIDs": ["aa"], "MayWithdraw": True}
 BEHIND = {
     "HoldersBehind": 3,
@@ -33,27 +23,8 @@ BEHIND = {
 }
 
 
-@pytest.fixture
-def server():
-    with scripted_server() as found:
-        found.answers(json.dumps(DONE))
-        found.computed["/v1/connect/ca/roots"] = lambda _: ("{}", 200)
-        found.headers["X-Caserver-Level"] = "4"
-        yield found
-
-
 def revoke(server, *flags):
     return main(["connect", "ca", "revoke", *flags], {"CONSUL_HTTP_ADDR": server.address})
-
-
-def queries(server):
-    return [each.target.partition("?")[2] for each in server.asked if each.method == "PUT"]
-
-
-def failure(status):
-    error = CommandFailed(f"status {status}")
-    error.__cause__ = UnexpectedResponse(status, "") if status else ConnectionError()
-    return error
 
 
 def run(answers, asked):

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from tests.contract.world import running
+from tests.testkit.api.world import running
 from tests.testkit.doubles.scripted import scripted_server
 
 DENY, ALLOW = "/v1/connect/ca/deny", "/v1/connect/ca/allow"

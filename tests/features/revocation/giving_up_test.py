@@ -5,10 +5,11 @@ import pytest_asyncio
 from caserver.common.environment import epoch_seconds
 from caserver.server.state.stored.commands import BeginRevocation
 from caserver.server.state.stored.model import Stolen
-from tests.contract.revoking import REVOKE, read
-from tests.features.revocation.api_test import HEADERS
-from tests.features.revocation.watch_test import DONE, OPEN, Watched, failure
-from tests.testkit.rigs.led_fleet import led_fleet
+from tests.testkit.api.fleet_changes import HEADERS
+from tests.testkit.api.led_fleet import led_fleet
+from tests.testkit.api.revoking import REVOKE, read
+from tests.testkit.cli.led_revocations import DONE, OPEN, Watched
+from tests.testkit.cli.older_revocations import failure
 
 BLOCKED = {"blocked": "true"}
 

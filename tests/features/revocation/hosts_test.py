@@ -4,9 +4,9 @@ import pytest
 import pytest_asyncio
 
 from caserver.pki.host_proof import credential_of, make_proof
-from tests.contract.acl_world import MASTER
-from tests.contract.revoking import fleet_of, read
-from tests.features.hosts.api_test import KEY, OTHER_KEY, join, made, proof
+from tests.testkit.api.acl_world import MASTER
+from tests.testkit.api.hosts import KEY, OTHER_KEY, join, made, proof
+from tests.testkit.api.revoking import fleet_of, read
 
 HEADERS = {"X-Consul-Token": MASTER}
 

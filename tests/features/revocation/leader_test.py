@@ -7,11 +7,11 @@ from caserver.server.internode.releases import Release
 from caserver.server.state.stored.holders import Steering
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation
-from tests.contract.acl_world import MASTER, get, made_token, put
-from tests.contract.revoking import read
-from tests.features.holders.reports_test import add_file_partner
-from tests.features.revocation.api_test import HEADERS, restore, save
-from tests.testkit.rigs.led_fleet import led_fleet, names
+from tests.testkit.api.acl_world import MASTER, get, made_token, put
+from tests.testkit.api.fleet_changes import HEADERS, restore, save
+from tests.testkit.api.holder_reports import add_file_partner
+from tests.testkit.api.led_fleet import led_fleet, names
+from tests.testkit.api.revoking import read
 
 
 @pytest_asyncio.fixture

@@ -4,9 +4,9 @@ import pytest
 import pytest_asyncio
 
 from caserver.health.holders import check_holders
-from tests.contract.acl_world import MASTER
-from tests.contract.revoking import fleet_of, read
-from tests.features.holders.reports_test import named
+from tests.testkit.api.acl_world import MASTER
+from tests.testkit.api.holder_reports import named
+from tests.testkit.api.revoking import fleet_of, read
 
 
 @pytest_asyncio.fixture

@@ -4,36 +4,23 @@ import json
 import ssl
 
 import pytest
-import pytest_asyncio
 
 from caserver.client.trust import fingerprint
 from caserver.common.environment import epoch_seconds
-from caserver.server.internode.releases import Release
 from caserver.server.replication.log import commit, submit
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import PruneRoots, RaiseLevel
 from caserver.server.state.stored.model import HOUR
-from tests.contract.acl_world import MASTER, get, guarded, made_token, put
-from tests.features.backups.api_test import unchunked
-from tests.features.hosts.api_test import KEY, OTHER_KEY, hosts, join, made, proof
+from tests.testkit.api import restoring
+from tests.testkit.api.acl_world import get, guarded, made_token, put
+from tests.testkit.api.backups import unchunked
+from tests.testkit.api.hosts import KEY, OTHER_KEY, hosts, join, made, proof
+from tests.testkit.api.restoring import AS_MASTER, CA, LEAF, LEVEL_1, change, leaf, restore, save
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.rigs.nodes import operator_root
 
-CA, LEAF = "/v1/connect/ca", "/v1/agent/connect/ca/leaf/"
-AS_MASTER = {"X-Consul-Token": MASTER}
-LEVEL_1 = {"dev": False, "releases": {"n3": Release("0.1.0", 1)}}
-
-
-@pytest_asyncio.fixture
-async def world():
-    async with guarded(dev=False, node="n2") as found:
-        yield found
-
-
-async def change(world, target, document=None):
-    answer = await put(world, f"{CA}/{target}", document)
-    assert answer.status == 200, answer.text
+world = restoring.world
 
 
 async def replace_root(world):
@@ -44,28 +31,10 @@ async def replace_root(world):
     return root_id
 
 
-async def save(world):
-    return unchunked((await world.fetch("GET", "/v1/snapshot", AS_MASTER)).body)
-
-
-async def restore(world, backup):
-    """Restore after a dry run, which must change nothing and predict the report."""
-    before = world.log.state
-    planned = await world.fetch("PUT", "/v1/snapshot/plan", AS_MASTER, backup)
-    assert world.log.state.restored_index == before.restored_index
-    done = await world.fetch("PUT", "/v1/snapshot?report", AS_MASTER, backup)
-    assert (done.status, done.text) == (planned.status, planned.text)
-    return done
-
-
 async def effects(world, backup):
     answer = await restore(world, backup)
     assert answer.status == 200, answer.text
     return {each["ID"]: each["Effect"] for each in json.loads(answer.text)["Changes"]}
-
-
-async def leaf(world, service):
-    return json.loads((await get(world, LEAF + service)).text)["CertPEM"]
 
 
 async def delete(world, path):

@@ -9,11 +9,11 @@ from caserver.cli.ca.revoke_texts import result_text
 from caserver.common.environment import epoch_seconds
 from caserver.server.authority.rotation.repetitions import EXPECTED_FOR, is_repetition
 from caserver.server.state.stored.model import Stolen
-from tests.contract.acl_world import put
-from tests.contract.revoking import REVOKE, read
-from tests.features.holders.commands_test import watch
-from tests.features.revocation.api_test import HEADERS, restore, save
-from tests.testkit.rigs.led_fleet import led_fleet
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.fleet_changes import HEADERS, restore, save
+from tests.testkit.api.led_fleet import led_fleet
+from tests.testkit.api.revoking import REVOKE, read
+from tests.testkit.cli.at_leader import watch
 
 SERVICE = {"service": "shop"}
 

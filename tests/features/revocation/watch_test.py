@@ -9,15 +9,11 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.ca.holders import STALLED_AFTER
-from caserver.cli.ca.revoke_watch import Watch
-from tests.features.revocation import command_test
-from tests.features.revocation.command_test import failure, queries
+from tests.testkit.cli import older_revocations
+from tests.testkit.cli.led_revocations import DONE, OPEN, Watched, blocked_by, group
+from tests.testkit.cli.older_revocations import failure, queries
 
-older_server = command_test.server
-
-
-def group(*named, vanished=0):
-    return {"Total": len(named) + vanished, "Vanished": vanished, "Named": list(named)}
+older_server = older_revocations.server
 
 
 def holder(name, reason, **more):
@@ -25,18 +21,8 @@ def holder(name, reason, **more):
     return {"Service": "web", "Holder": f"host {name}", "DueAt": None, "LastContact": None, **words, **more}
 
 
-def blocked_by(*named, vanished=0):
-    skippable = vanished + sum(found["Reason"] == "Away" for found in named)
-    blockers = group(*named, vanished=vanished) | {"Skippable": skippable, "Unknown": "", "Unsure": 0}
-    return {"Blockers": blockers, "Behind": list(named), "HoldersBehind": blockers["Total"]}
-
-
 AWAY = holder("off", "Away", Presence="away", AwaySince="2027-01-01T10:00:00Z")
 FAILING = holder("typo", "CommandFailed", Presence="connected", IsFailing=True)
-DONE = command_test.DONE | blocked_by() | dict.fromkeys(("Skipped", "Unverified", "CutOff"), group())
-DONE |= {"Step": "withdraw", "Finishes": True, "OnHold": False, "Fault": "", "Waits": [], "Undelivered": []}
-DONE |= {"Confirmed": 2, "Verified": 2, "Written": 0, "Unable": 0, "Gone": 0}
-OPEN = DONE | {"RootIDs": ["aa"], "Step": "rotate"}
 
 
 @pytest.fixture
@@ -48,29 +34,6 @@ def server(older_server):
 
 def revoke(server, *flags):
     return main(["revoke", *flags], {"CASERVER_HTTP_ADDR": server.address})
-
-
-class Watched:
-    """A command that has got these answers, and then the last one again."""
-
-    def __init__(self, *answers, force=False):
-        self._answers = list(answers)
-        self.sent = []
-        self.pauses = []
-        told = []
-        watch = Watch(self._send, self._read, self.pauses.append, told.append, force=force, settle=None)
-        self.report = watch.finish({"host": "a"})
-        self.text = "\n".join(told)
-
-    def _send(self, query):
-        self.sent.append(query)
-        return self._read()
-
-    def _read(self):
-        answer = self._answers.pop(0) if self._answers[1:] else self._answers[0]
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
 
 
 def test_the_command_writes_once_and_survives_a_lost_leader():

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.contract.world import World, running
+from tests.testkit.api.world import World, running
 from tests.testkit.rigs.nodes import operator_root
 
 LIST, FORGET = "/v1/connect/ca/cleanup", "/v1/connect/ca/cleanup/forget"

@@ -12,8 +12,17 @@ from caserver.pki.keys import pkcs8_pem
 from caserver.server.replication.log import commit
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.commands import RaiseLevel
-from tests.contract.acl_world import get, guarded, put
-from tests.features.revocation.removals_test import AS_MASTER, CA, LEVEL_1, change, leaf, restore, save, world
+from tests.testkit.api.acl_world import get, guarded, put
+from tests.testkit.api.restoring import (
+    AS_MASTER,
+    CA,
+    LEVEL_1,
+    change,
+    leaf,
+    restore,
+    save,
+    world,
+)
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.judges.invariants import verifies
 

@@ -9,7 +9,7 @@ import pytest
 
 from caserver.cli import main
 from caserver.errors import CaserverError
-from tests.contract.world import PEERS, START, running
+from tests.testkit.api.world import PEERS, START, running
 from tests.testkit.doubles.scripted import scripted_server
 
 PATH = "/v1/connect/ca/forecast"

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from caserver.cli import main
-from tests.contract.world import World, running
+from tests.testkit.api.world import World, running
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.rigs.nodes import DAY, csr_for, operator_root
 

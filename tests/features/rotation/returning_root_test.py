@@ -12,11 +12,11 @@ from caserver.client.state_file import read_state
 from caserver.pki.certificates import describe
 from caserver.pki.keys import pkcs8_pem
 from caserver.server.state.machine.removals import barred_roots
-from tests.contract.acl_world import guarded, put
-from tests.contract.revoking import fleet_of, read
-from tests.contract.world import running
-from tests.features.revocation.api_test import HEADERS, restore, save
-from tests.features.revocation.removals_test import CA, LEVEL_1
+from tests.testkit.api.acl_world import guarded, put
+from tests.testkit.api.fleet_changes import HEADERS, restore, save
+from tests.testkit.api.restoring import CA, LEVEL_1
+from tests.testkit.api.revoking import fleet_of, read
+from tests.testkit.api.world import running
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.rigs.nodes import DAY
 

@@ -19,8 +19,8 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.storage.file_names import MARKER_FILE
-from tests.contract.cli.install_test import AGENT, SECRET, System
 from tests.releases.samples import BUILTIN, FIRST_SINGLE
+from tests.testkit.cli.installing import AGENT, SECRET, System
 from tests.testkit.doubles.key_service import DOWN, HANGS, KeyService
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import agent_command, keygen, wait_for

@@ -18,7 +18,7 @@ from caserver.server.api.options import parse
 from caserver.server.api.serving.routing import find
 from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ReadRevocation
-from tests.contract.acl_world import MASTER, ON
+from tests.testkit.api.acl_world import MASTER, ON
 from tests.testkit.doubles.fakes import FakeLog, settle
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.assembled import agent_settings, assembled

@@ -224,3 +224,6 @@ def check_invariants(acl: ACLState, index: int) -> None:
         assert credential == joined.credential != b""
     for one in (*acl.policies.values(), *acl.auth_methods.values(), *acl.binding_rules.values(), *acl.hosts.values()):
         assert 0 < one.create_index <= one.modify_index <= acl.index
+
+
+INITIALIZE = ACLInitialize(NOW, None, MANAGEMENT, None)

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from caserver.pki import keys
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.x509.oid import NameOID
+
+from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate, cross_sign, make_root
 from caserver.pki.leaf_der import LeafSigner
 from caserver.pki.spiffe import ServiceID
@@ -55,3 +59,21 @@ def order(service: str = "web", *, key_name: str = LEAF_KEY, hours: int = 72, st
 def leaf(issuer: str, issuer_key: str, template: LeafTemplate | None = None) -> str:
     """Sign a leaf."""
     return LeafSigner(issuer, private_key(issuer_key)).sign(template or order())
+
+
+def special_root(**changes: tuple[x509.ExtensionType, bool] | None) -> str:
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "special")])
+    usual: dict[str, tuple[x509.ExtensionType, bool] | None] = {
+        "constraints": (x509.BasicConstraints(ca=True, path_length=None), True),
+        "usage": (certificates.ROOT_KEY_USAGE, True),
+    }
+    extensions = usual | changes
+    builder = (
+        x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(private_key("ec-256").public_key())
+    )
+    builder = (
+        builder.serial_number(9).not_valid_before(NOW - timedelta(days=1)).not_valid_after(NOW + timedelta(days=99))
+    )
+    for each in filter(None, extensions.values()):
+        builder = builder.add_extension(each[0], each[1])
+    return certificates.to_pem(builder.sign(private_key("ec-256"), hashes.SHA256()))

@@ -84,3 +84,10 @@ class WorkloadAgent:
         """Send SIGTERM and return the exit code."""
         self.process.terminate()
         return self.process.wait(timeout=ENDS_WITHIN)
+
+
+def host(directory, *flags):
+    directory.mkdir(exist_ok=True)
+    (directory / "notify").unlink(missing_ok=True)
+    flags = flags or (f"-join-file={directory}.join", f"-state-dir={directory}/state")
+    return WorkloadAgent(directory, *flags, "-service=web", f"-out={directory}/web")

@@ -166,3 +166,15 @@ def imported(server: Server, certificate: str, *, key: str = "ec-256") -> str:
     path = server.mount(unique("imported"))
     server.ask("POST", f"{path}/issuers/import/bundle", {"pem_bundle": certificate + key_pem(key)})
     return path
+
+
+def sign_into(server, path, company, *above, **terms):
+    """Create an intermediate in Vault, and make it the default issuer."""
+    csr = server.ask(
+        "POST", f"{path}/intermediate/generate/internal", {"common_name": unique("Mesh"), "key_type": "ec"}
+    )["csr"]
+    signed = company.sign(csr, **terms)
+    answer = server.ask("POST", f"{path}/intermediate/set-signed", {"certificate": "".join((signed, *above))})
+    (issuer,) = (issuer for issuer, key in answer["mapping"].items() if key)
+    server.ask("POST", f"{path}/config/issuers", {"default": issuer})
+    return signed

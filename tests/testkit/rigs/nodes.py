@@ -36,10 +36,11 @@ from caserver.server.operations.ca import (
     PlannedRequest,
     SignLeaves,
 )
-from caserver.server.operations.request import Answer, Request
+from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.ports import Providers
 from caserver.server.replication.log import Log
+from caserver.server.state.stored.commands import IssueLeaves
 from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
@@ -260,3 +261,15 @@ def why_not(leaf: IssuedLeaf, root_pem: str, at: datetime) -> str | None:
     """Return why a leaf does not verify under one root alone; None if it does."""
     first, *rest = split_chain(leaf.chain_pem)
     return verify_chain(first, rest, (root_pem,), at)
+
+
+async def results_of(node: Node, *csrs: str) -> tuple[IssuedLeaf | Failure, ...]:
+    answer = await node.execute(Caller(), SignLeaves(csrs))
+    assert isinstance(answer, LeavesSigned)
+    return answer.results
+
+
+def batches(node: Node) -> list[int]:
+    return [
+        len(command.batch.services) for command in node.log.applied(IssueLeaves) if isinstance(command, IssueLeaves)
+    ]

@@ -12,13 +12,9 @@ from caserver.pki.ca_list import fingerprint, signed_list
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.builders.web_certs import WebCA
+from tests.testkit.client.authorities import FOREIGN, NEW, OLD, cas
 
-OLD, NEW, FOREIGN = (bytes([each]) * 32 for each in range(3))
 SETTINGS = ClientSettings("https://ca1:8501")
-
-
-def cas(*secrets):
-    return HttpsCA(Keyring(secrets)).listed("").certificates
 
 
 def server(answer):

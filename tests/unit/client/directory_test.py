@@ -23,10 +23,7 @@ from caserver.host.workload.settings import Workload
 from caserver.pki import keys
 from caserver.pki.certificates import make_root
 from tests.testkit.builders import mesh
-from tests.testkit.doubles.fakes import ManualClock
-from tests.testkit.keys import key_pem, private_key
-from tests.testkit.processes.cluster import wait_for
-from tests.unit.client.identity_test import (
+from tests.testkit.client.identities import (
     BOTH,
     CROSSED,
     NEW,
@@ -41,6 +38,9 @@ from tests.unit.client.identity_test import (
     leaf,
     shake,
 )
+from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.keys import key_pem, private_key
+from tests.testkit.processes.cluster import wait_for
 
 FOREIGN_ROOT = make_root(
     private_key("ec-521"),

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -13,61 +12,19 @@ from caserver.client.feed import THREADS, Feed
 from caserver.client.leaf import Identities
 from caserver.client.servers import FixedToken, Servers
 from caserver.client.trust import fingerprint
-from caserver.common.environment import Clock, SystemClock
+from caserver.common.environment import SystemClock
 from caserver.common.text.fields import Secret
 from tests.testkit.builders.mesh import TRUST_DOMAIN
+from tests.testkit.client.feeds import HOUR, WITHIN, advance, feeding, leaves, replaced, until
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.traffic.handshake import Proxy, shake
 
-WITHIN = 20.0  # seconds of real time for every wait
-HOUR = 3600.0
-
 
 @pytest.fixture
 def ca() -> FakeCA:
     return FakeCA(ManualClock())
-
-
-@contextmanager
-def feeding(
-    ca: FakeCA, *services: str, start_with: Identities | None = None, clock: Clock | None = None
-) -> Iterator[Feed]:
-    with serving(ca) as address:
-        feed = Feed(
-            Servers([address]), services, start_with=start_with, clock=clock or ca.clock, entropy=SeededEntropy()
-        )
-        try:
-            yield feed
-        finally:
-            feed.close()
-
-
-def until(feed: Feed, holds: Callable[[Identities], bool]) -> Identities:
-    found = feed.identities
-    while not holds(found):
-        newer = feed.wait(found.version, WITHIN)
-        assert newer.version > found.version, f"no change in time; problem of web: {feed.problem('web')}"
-        found = newer
-    return found
-
-
-def leaves(feed: Feed, *services: str) -> Identities:
-    """Wait until all these services have a leaf."""
-    return until(feed, lambda found: set(services) <= set(found.leaves))
-
-
-def replaced(feed: Feed, before: Identities, service: str = "web") -> Identities:
-    """Wait until a service has another leaf than before."""
-    return until(feed, lambda found: found.leaves[service] != before.leaves[service])
-
-
-def advance(ca: FakeCA, seconds: float) -> None:
-    """Move the clock, and let the feed read it, as the end of a blocking query does."""
-    assert isinstance(ca.clock, ManualClock)
-    ca.clock.jump(seconds)
-    ca.wake()
 
 
 def test_two_services_can_talk_with_their_leaves() -> None:

@@ -15,11 +15,11 @@ from caserver.client.feed import Feed
 from caserver.client.login import AuthMethodLogin, Login
 from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers
-from tests.features.logins.client_test import Cluster
+from tests.testkit.client.authorities import Renewed
+from tests.testkit.client.feeds import advance, leaves
+from tests.testkit.client.logins import Cluster
 from tests.testkit.doubles.fake_ca import GRANTS, SIGN, FakeCA, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
-from tests.unit.client.feed_test import advance, leaves
-from tests.unit.client.servers_test import Renewed
 
 MINUTE, HOUR = 60, 3600
 LACKS = "Permission denied: token with AccessorID '{}' lacks permission 'service:write' on \"{}\""

@@ -5,10 +5,10 @@ import pytest
 from caserver.client.model.roots import LATE_STEP, STEP
 from caserver.client.state_file import read_state, write_state
 from caserver.client.trust import fingerprint
+from tests.testkit.client.feeds import HOUR, advance, feeding, leaves, replaced
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.processes.cluster import wait_for
-from tests.unit.client.feed_test import HOUR, advance, feeding, leaves, replaced
 
 WITHDRAWN, RESTORED = "X-Caserver-Withdrawn", "X-Caserver-Restored"
 

@@ -22,11 +22,11 @@ from caserver.host.workload.files import write_files
 from caserver.host.workload.grpc_server import serve
 from caserver.host.workload.settings import Workload
 from caserver.pki import tls
+from tests.testkit.client.identities import Published, shake
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import wait_for
-from tests.unit.client.identity_test import Published, shake
 
 OURS, A, B = Domain("ours.example", "ec-256"), Domain("a.example"), Domain("b.example", "ec-521")
 WEB, API = (f"spiffe://ours.example/ns/default/dc/dc1/svc/{name}" for name in ("web", "api"))

@@ -12,29 +12,12 @@ import pytest
 from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
 from caserver.client.runtime import Runtime
 from caserver.client.servers import FixedToken, Servers, TokenFile
-from caserver.common.text.fields import Secret
+from tests.testkit.client.authorities import Renewed
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.scripted import scripted_server
 
 GONE = "127.0.0.1:1"  # nothing listens there
-
-
-class Renewed:
-    """Credentials that get another token when one is refused."""
-
-    def __init__(self) -> None:
-        self.number = 1
-
-    def token(self) -> Secret | None:
-        return Secret(f"token {self.number}")
-
-    def refused(self, token: Secret | None) -> None:
-        assert token == self.token()
-        self.renew()
-
-    def renew(self) -> None:
-        self.number += 1
 
 
 @pytest.fixture

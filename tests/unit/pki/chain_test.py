@@ -38,7 +38,7 @@ from caserver.pki.chain import (
 from caserver.pki.keys import public_key_der
 from caserver.pki.leaf_der import LeafSigner
 from tests.testkit.builders import mesh
-from tests.testkit.builders.mesh import NOW, crossed, root
+from tests.testkit.builders.mesh import NOW, crossed, root, special_root
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import private_key
 
@@ -64,24 +64,6 @@ def test_the_verifier_of_cryptography_accepts_a_leaf_without_a_subject():
     verified = verifier.verify(load_certificate(LEAF_1), [load_certificate(X1_BY_0)])
 
     assert verified.subjects == [x509.UniformResourceIdentifier(mesh.order().spiffe_uri)]
-
-
-def special_root(**changes: tuple[x509.ExtensionType, bool] | None) -> str:
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "special")])
-    usual: dict[str, tuple[x509.ExtensionType, bool] | None] = {
-        "constraints": (x509.BasicConstraints(ca=True, path_length=None), True),
-        "usage": (certificates.ROOT_KEY_USAGE, True),
-    }
-    extensions = usual | changes
-    builder = (
-        x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(private_key("ec-256").public_key())
-    )
-    builder = (
-        builder.serial_number(9).not_valid_before(NOW - timedelta(days=1)).not_valid_after(NOW + timedelta(days=99))
-    )
-    for each in filter(None, extensions.values()):
-        builder = builder.add_extension(each[0], each[1])
-    return certificates.to_pem(builder.sign(private_key("ec-256"), hashes.SHA256()))
 
 
 def test_leaves_of_a_root_without_key_identifier_have_no_authority_key_identifier():

@@ -20,9 +20,8 @@ from caserver.pki.diagnosis import Check, Root, TrustBundle, check_bundle, check
 from caserver.pki.keys import colon_hex
 from caserver.pki.spiffe import ServiceID
 from tests.testkit.builders import mesh
-from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, order
+from tests.testkit.builders.mesh import LEAF_KEY, NOW, TRUST_DOMAIN, crossed, order, special_root
 from tests.testkit.keys import key_pem, private_key
-from tests.unit.pki.chain_test import special_root
 
 OLD, NEW = mesh.root("ec-256"), mesh.root("rsa-2048")
 CROSSED = crossed(NEW, old=OLD, old_key="ec-256")

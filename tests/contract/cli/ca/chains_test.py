@@ -9,13 +9,13 @@ from cryptography import x509
 
 from caserver.cli import main
 from caserver.common.text import pem
-from tests.contract.acl_world import MASTER
-from tests.contract.cli.out_files_test import has_attributes
-from tests.features.hosts import commands_test as hosts_test
-from tests.features.hosts.commands_test import address
+from tests.testkit.api.acl_world import MASTER
 from tests.testkit.builders.company import Company
+from tests.testkit.cli import at_leader
+from tests.testkit.cli.at_leader import address
+from tests.testkit.file_attributes import has_attributes
 
-world, run = hosts_test.world, hosts_test.run
+world, run = at_leader.world, at_leader.run
 ENDS_WITH_MODULES = "import sys; from caserver.cli import main; main(); print('', *sys.modules, sep='\\n')"
 
 

@@ -20,8 +20,8 @@ from caserver.cli.frame.style import styled
 from caserver.health.holders import AGENT_PAUSE
 from caserver.host.workload.commands import PAUSE
 from caserver.pki.certificates import key_id, load_certificate
-from tests.features.revocation.command_test import DONE
 from tests.testkit.builders import mesh
+from tests.testkit.cli.older_revocations import DONE
 from tests.testkit.doubles.screen import screen
 from tests.testkit.processes.cluster import free_ports
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from caserver.common.net.listening import Limits, Listening
 from caserver.common.net.unix_socket import UnixSocket
-from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
+from tests.testkit.rigs.nodes import KEYRING
 from tests.testkit.rigs.resource_limits import no_more_descriptors
+from tests.testkit.waiting import until
 
-KEYRING = Keyring([b"k" * 32])
 NODES = ("n1", "n2")
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -62,12 +62,6 @@ async def listening(
                 each.transport.close()
         await listener.wait_closed()
         await until(lambda: listener.count == 0)
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not holds():  # noqa: ASYNC110 - a socket has no event for this
-            await asyncio.sleep(0.001)
 
 
 @asynccontextmanager

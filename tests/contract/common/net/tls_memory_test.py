@@ -15,7 +15,8 @@ import pytest
 from caserver.common.net.listening import MANY, Limits, Listening
 from caserver.common.net.tls_memory import READ_BYTES, RECORD_BYTES, SPLIT_MAX, can_narrow
 from caserver.server.keys.node_identity import NodeIdentity
-from tests.contract.common.net.listening_test import KEYRING, until
+from tests.testkit.rigs.nodes import KEYRING
+from tests.testkit.waiting import until
 
 CLIENT_CONTEXT = NodeIdentity(KEYRING, "n2").client_context()
 OVERHEAD = 22  # bytes that TLS 1.3 adds to a record

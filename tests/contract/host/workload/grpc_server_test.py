@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-import tempfile
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -14,36 +13,22 @@ import pytest
 
 from caserver.client.spiffe_messages import SVID_PATH, X509SVIDResponse
 from caserver.common.net.unix_socket import UnixSocket
-from caserver.host.workload.attestation import ServedSocket, of_everyone, of_users
+from caserver.host.workload.attestation import ServedSocket, of_everyone
 from caserver.host.workload.grpc_server import CALLS_MAX, REQUESTS_MAX, serve
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.users import believing_to_be
+from tests.testkit.host import sockets
+from tests.testkit.host.sockets import HEADER, ME, OTHER, STRANGER, serving
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient
 
-HEADER = {"workload.spiffe.io": "true"}
+path = sockets.path
+
 SECRETS = "/envoy.service.secret.v3.SecretDiscoveryService/StreamSecrets"
 INVALID_ARGUMENT, PERMISSION_DENIED, UNIMPLEMENTED, UNAVAILABLE = 3, 7, 12, 14
-ME, OTHER, STRANGER = os.geteuid(), 4711, 4712
 STREAMS_MAX = 100  # of one connection
 PATIENCE = 50  # turns of the event loop after which a server has stopped reading
 FLOOD = 16 << 20  # bytes; the buffers of the kernel hold far less
 needs_root = pytest.mark.skipif(ME != 0, reason="only root can act as other users")
-
-
-@pytest.fixture
-def path() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="caserver-") as directory:  # other users cannot enter ``tmp_path``
-        Path(directory).chmod(0o755)
-        yield Path(directory, "workload.sock")
-
-
-@asynccontextmanager
-async def serving(path: Path, host: Host, owners: dict[str, int]) -> AsyncIterator[None]:
-    server = await serve(host, ServedSocket(UnixSocket(path, mode=0o666), of_users(owners)))
-    try:
-        yield
-    finally:
-        await server.close()
 
 
 @contextmanager

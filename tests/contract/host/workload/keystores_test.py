@@ -14,8 +14,8 @@ from caserver.common.text.text_files import decode
 from caserver.host.workload.files import write_files
 from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
-from tests.unit.host.workload.delivery_test import delivering, web
-from tests.unit.host.workload.files_test import identity
+from tests.testkit.host.delivery import delivering, web
+from tests.testkit.host.identity_files import identity
 
 
 def java(tmp_path: Path, password: bytes) -> Workload:

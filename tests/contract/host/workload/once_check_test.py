@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 
 from caserver.host.workload.given import read_given
 from caserver.pki.effect_report import Obstacle
-from tests.features.holders.agent_test import Rig, files
 from tests.testkit.doubles.fake_ca import FakeCA, serving
+from tests.testkit.host.reporting_agent import Rig, files
 
 
 class Program:

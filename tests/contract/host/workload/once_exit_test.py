@@ -8,11 +8,11 @@ from caserver.cli import VERBS, main
 from caserver.cli.programs.workload import _read
 from caserver.client.runtime import Runtime
 from caserver.host.workload.process import Agent, Machine
-from tests.features.holders import agent_test
-from tests.features.holders.agent_test import files
 from tests.testkit.builders.mesh import DATACENTER, TRUST_DOMAIN
+from tests.testkit.host import reporting_agent
+from tests.testkit.host.reporting_agent import files
 
-rig = agent_test.rig
+rig = reporting_agent.rig
 
 
 @pytest.mark.parametrize(("trust_domain", "code"), [(TRUST_DOMAIN, 0), ("other.test", 1)])

@@ -9,8 +9,13 @@ from caserver.client.spiffe_messages import BUNDLES_PATH
 from caserver.common.net.unix_socket import UnixSocket
 from caserver.host.workload.attestation import ServedSocket, of_users
 from caserver.host.workload.grpc_server import serve
-from tests.contract.host.workload.grpc_server_test import HEADER, ME, path, serving  # noqa: F401 - a fixture
 from tests.testkit.doubles.identities import Host
+from tests.testkit.host.sockets import (
+    HEADER,
+    ME,
+    path,  # noqa: F401 - a fixture
+    serving,
+)
 from tests.testkit.traffic.grpc_client import RawClient
 
 SIZE = 1 << 20

@@ -15,7 +15,7 @@ import pytest
 from caserver.server.state.machine.codec import encode_state
 from tests.contract.bad_input import addresses, configurations, csrs, roots, wire
 from tests.contract.bad_input.case import CONFIGURATION, SIGN, Case, put
-from tests.contract.world import CLUSTER_ID, Response, World, closed, parsed, running
+from tests.testkit.api.world import CLUSTER_ID, Response, World, closed, parsed, running
 from tests.testkit.keys import key_pem
 
 TRUST_DOMAIN = f"{CLUSTER_ID}.consul"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.contract.acl_world import MASTER, guarded, put
+from tests.testkit.api.acl_world import MASTER, guarded, put
 
 LONG = {"zeros": "0" * 5000, "nines": "9" * 5000, "64 bits": "9" * 19, "superscript": "²"}
 

@@ -9,7 +9,7 @@ import pytest
 from caserver.client.client import ClientSettings
 from caserver.host.workload.settings import read_settings
 from caserver.server.config.agent_config import AgentConfig
-from tests.unit.server.config.agent_config_test import OTHER_SECRET, SECRET, SINGLE, TOKEN, faults, load
+from tests.testkit.builders.server_configs import OTHER_SECRET, SECRET, SINGLE, TOKEN, faults, load
 
 SERVER = {**SINGLE, "cluster_secret": SECRET}  # causes no warning
 LEAVES, METRICS = "/v1/agent/connect/ca/leaf", "/v1/agent/metrics"

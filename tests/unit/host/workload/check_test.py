@@ -18,7 +18,7 @@ from caserver.host.workload.given import Given, given_files
 from caserver.pki.effect_report import Obstacle
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.identities import Host
-from tests.testkit.rigs.effect_rig import CHECK, RELOAD, Rig
+from tests.testkit.host.effect_rig import CHECK, RELOAD, Rig
 
 NAMES = ("*.shop.test", "api.example.test", "web.mesh.internal")
 ASKED = ["api.example.test", "web.mesh.internal", "caserver-check.shop.test", None]

@@ -2,9 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -14,61 +12,12 @@ from structlog.testing import capture_logs
 
 from caserver.client.leaf import Identities
 from caserver.client.trust import Trust
-from caserver.common.environment import InlineWorkers
-from caserver.host.workload.commands import Command, Commands
-from caserver.host.workload.delivery import Delivery
 from caserver.host.workload.files import read_files, written_revision
 from caserver.host.workload.settings import Workload
 from tests.testkit.builders.mesh import TRUST_DOMAIN
-from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.identities import Host
-
-RELOAD = ("nginx", "-s", "reload")
-
-
-class Disk(InlineWorkers):
-    """Calls for the services in ``hanging`` wait for their event."""
-
-    def __init__(self):
-        self.hanging = {}
-
-    async def run(self, function, workload, *args):
-        if workload.service in self.hanging:
-            await self.hanging[workload.service].wait()
-        return function(workload, *args)
-
-
-class Rig:
-    """A delivery whose commands succeed at once."""
-
-    def __init__(self, host: Host, *workloads: Workload) -> None:
-        self.clock = ManualClock()
-        self.clock.set_wall(time.time() - self.clock.now().timestamp())
-        self.ran: list[Command] = []
-        self.commands = Commands(self.clock, self._execute)
-        self.disk = Disk()
-        self.delivery = Delivery(host, self.commands, clock=self.clock, workers=self.disk)
-        self.delivery.workloads = workloads
-
-    async def _execute(self, command: Command) -> str:
-        self.ran.append(command)
-        return ""
-
-
-@asynccontextmanager
-async def delivering(host: Host, *workloads: Workload) -> AsyncIterator[Rig]:
-    rig = Rig(host, *workloads)
-    tasks = [asyncio.create_task(rig.delivery.run()), asyncio.create_task(rig.commands.run())]
-    await settle()
-    try:
-        yield rig
-    finally:
-        for each in tasks:
-            each.cancel()
-
-
-def web(tmp_path: Path) -> Workload:
-    return Workload("web", directory=tmp_path / "web", command=RELOAD)
+from tests.testkit.host.delivery import RELOAD, delivering, web
 
 
 async def test_a_service_gets_each_change_and_its_command(tmp_path: Path) -> None:

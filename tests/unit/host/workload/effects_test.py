@@ -25,7 +25,7 @@ from caserver.host.workload.streams import RETURNS_WITHIN
 from caserver.pki.certificates import read_all
 from caserver.pki.effect_report import Obstacle
 from tests.testkit.doubles.fakes import settle
-from tests.testkit.rigs.effect_rig import CHECK, RELOAD, RESTART, Rig
+from tests.testkit.host.effect_rig import CHECK, RELOAD, RESTART, Rig
 
 
 @pytest.fixture

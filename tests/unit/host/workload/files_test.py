@@ -10,34 +10,16 @@ import pytest
 from cryptography.hazmat.primitives.serialization import pkcs12
 from msgspec.structs import replace
 
-from caserver.client.leaf import Leaf, TrustBundle
-from caserver.host.workload.files import is_applied, read_files, remove_versions, set_applied, write_files
+from caserver.host.workload.files import is_applied, read_files, remove_versions, set_applied
 from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
+from tests.testkit.host import identity_files
+from tests.testkit.host.identity_files import identity, write
+
+host = identity_files.host
+web = identity_files.web
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to other users")
-
-
-def identity(host: Host, service: str = "web") -> tuple[Leaf, TrustBundle]:
-    bundle = host.identities.bundle
-    assert bundle is not None
-    return host.identities.leaves[service], bundle
-
-
-@pytest.fixture
-def host() -> Host:
-    return Host("web")
-
-
-@pytest.fixture
-def web(tmp_path: Path) -> Workload:
-    return Workload("web", directory=tmp_path / "run" / "web")
-
-
-def write(web: Workload, host: Host) -> Path:
-    """Write the files, and return the directory of their version."""
-    assert web.directory is not None
-    return web.directory / write_files(web, web.directory, *identity(host))
 
 
 def names(web: Workload) -> set[str]:

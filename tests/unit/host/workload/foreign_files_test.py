@@ -18,12 +18,12 @@ from caserver.host.workload.files import read_foreign, write_files
 from caserver.host.workload.restart import recall, remember
 from caserver.host.workload.settings import Settings, Workload
 from caserver.pki.certificates import load_certificate
+from tests.testkit.client.feeds import feeding, leaves, until
 from tests.testkit.doubles.fake_ca import FakeCA
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain, Federation
-from tests.unit.client.feed_test import feeding, leaves, until
-from tests.unit.host.workload.delivery_test import RELOAD, delivering, web
+from tests.testkit.host.delivery import RELOAD, delivering, web
 
 A, B = Domain("a.example"), Domain("b.example", "ec-521")
 RESTART = ("restart",)

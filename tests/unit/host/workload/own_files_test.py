@@ -10,9 +10,9 @@ from caserver.client.leaf import Identities
 from caserver.client.state_file import read_state, write_state
 from caserver.host.workload import joining
 from caserver.host.workload.files import opened
-from tests.features.hosts.join_files_test import access, joined
 from tests.testkit.doubles.users import believing_to_be
-from tests.unit.host.workload.restart_test import KNOWN
+from tests.testkit.host.identity_files import KNOWN
+from tests.testkit.host.join_files import access, joined
 
 
 @contextmanager

@@ -16,12 +16,11 @@ from caserver.pki.keys import load_private_key, sec1_pem
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.users import believing_to_be
+from tests.testkit.host import identity_files
+from tests.testkit.host.identity_files import KNOWN, identity, write
 from tests.testkit.keys import key_pem
-from tests.unit.host.workload import files_test
-from tests.unit.host.workload.files_test import identity, write
-from tests.unit.host.workload.restart_test import KNOWN
 
-host, web = files_test.host, files_test.web
+host, web = identity_files.host, identity_files.web
 OWN_KEY, OWN_ROOT = key_pem("ec-384"), mesh.root("ec-384")
 
 

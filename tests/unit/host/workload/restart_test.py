@@ -17,17 +17,9 @@ from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.doubles.identities import Host
+from tests.testkit.host.delivery import delivering
+from tests.testkit.host.identity_files import KNOWN, confirmed
 from tests.testkit.judges.leaks import ANY_KEY, leaks
-from tests.unit.host.workload.delivery_test import delivering
-
-
-def confirmed(host):
-    """Return the identities of a host whose server has shown its roots."""
-    roots = frozenset(map(fingerprint, host.identities.bundle.roots))
-    return replace(host.identities, version=0, trust=Trust(TRUST_DOMAIN, roots, 5, origin="1"))
-
-
-KNOWN = confirmed(Host("web"))
 
 
 def settings_of(kind: str, tmp_path: Path, **flags: str) -> Settings:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from caserver.pki.effect_report import Obstacle
-from tests.testkit.rigs.effect_rig import CHECK, RELOAD, RESTART, Rig
+from tests.testkit.host.effect_rig import CHECK, RELOAD, RESTART, Rig
 
 TURN = {"command": RELOAD, "spread": 600, "offset": 200}
 

@@ -6,9 +6,6 @@ import asyncio
 import errno
 import json
 import threading
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, get_args
 
@@ -16,23 +13,21 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from caserver.common.environment import InlineWorkers, SystemClock
+from caserver.common.environment import SystemClock
 from caserver.common.text.fields import Secret
 from caserver.common.workers import ThreadWorkers
 from caserver.errors import CommitFailed, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
 from caserver.server.api.documents.login import AuthMethodAnswer
-from caserver.server.audit.audit import Audit, Execute
+from caserver.server.audit.audit import Execute
 from caserver.server.audit.changes import ROUTINE, described
 from caserver.server.audit.file import AuditFile
-from caserver.server.audit.recent import RecentEvents
-from caserver.server.audit.trail import GATHERED, HELD_MAX, RETRY, STALLED, Trail
+from caserver.server.audit.trail import HELD_MAX, STALLED, Trail
 from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.sealed_values import SecretComparer
 from caserver.server.operations.ca import (
     ChangeConfiguration,
-    IssuedLeaf,
     LeavesSigned,
     ServiceKey,
     SignForClients,
@@ -62,66 +57,8 @@ from tests.testkit.builders.partner_states import partner
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import key_pem
+from tests.testkit.rigs.audit_trail import CALLER, LEAF, answering, running_trail
 from tests.testkit.rigs.nodes import KEYRING, Node, build_node, operator_root, running
-
-LEAF = IssuedLeaf(0x1234, "", "web", "spiffe://x/web", 0, 3600, "r", 1, 5)
-CALLER = Caller(source="ca2 10.0.0.5:4711", request_id="r-1")
-
-
-class FailingFile(AuditFile):
-    """A file whose writes fail while ``error`` is set."""
-
-    error: OSError | None = None
-
-    def write(self, records: list[bytes]) -> None:
-        if self.error is not None:
-            raise self.error
-        super().write(records)
-
-
-@dataclass
-class RunningTrail:
-    """A running trail."""
-
-    path: Path
-    file: FailingFile
-    trail: Trail
-    audit: Audit
-    clock: ManualClock
-
-    async def lines(self) -> list[dict[str, Any]]:
-        """Wait until everything is written and return the lines behind the first one."""
-        await self.clock.advance(RETRY + GATHERED)
-        return [json.loads(line) for line in self.path.read_text().splitlines()[1:]]
-
-
-@asynccontextmanager
-async def running_trail(tmp_path: Path, *, required: bool = False) -> AsyncIterator[RunningTrail]:
-    path = tmp_path / "audit.log"
-    clock = ManualClock()
-    file = FailingFile(str(path), server="ca1", keys=AuditKeys(KEYRING), clock=clock)
-    trail = Trail(file, workers=InlineWorkers(), clock=clock, required=required)
-    recent = RecentEvents(clock, server="ca1")
-    audit = Audit(
-        trail,
-        recent=recent,
-        accessor=lambda caller: "" if caller.token is None else "a-1",
-        comparer=SecretComparer(KEYRING),
-    )
-    task = asyncio.get_running_loop().create_task(trail.run())
-    try:
-        yield RunningTrail(path, file, trail, audit, clock)
-    finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-        await trail.close()
-
-
-def answering(answer: Answer) -> Callable[[Caller, Request[Any]], Any]:
-    async def execute(caller: Caller, request: Request[Any]) -> Answer:
-        return answer
-
-    return execute
 
 
 def authority_of(node: Node) -> Execute:

@@ -27,9 +27,9 @@ from caserver.server.state.stored.model import CAState
 from tests.testkit.builders.acl_states import policy
 from tests.testkit.builders.partner_states import partner
 from tests.testkit.doubles.fakes import ManualClock, settle
+from tests.testkit.rigs.audit_trail import CALLER, LEAF, answering, running_trail
 from tests.testkit.rigs.nodes import KEYRING
 from tests.testkit.seeds import seeded
-from tests.unit.server.audit.audit_test import CALLER, LEAF, answering, running_trail
 
 REFUSED = Failure.of(InvalidRequest("the name is not granted"))
 FULL = OSError(errno.ENOSPC, "No space left on device")

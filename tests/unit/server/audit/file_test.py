@@ -20,25 +20,9 @@ from caserver.server.config.audit_settings import STDOUT
 from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.rigs.audit_trail import CLOCK, opened, write, written
+from tests.testkit.rigs.nodes import KEYRING
 from tests.testkit.rigs.resource_limits import files_limited_to
-
-KEYRING = Keyring([b"k" * 32])
-CLOCK = ManualClock()
-
-
-def opened(path: Path, keyring: Keyring = KEYRING) -> AuditFile:
-    return AuditFile(str(path), server="ca1", keys=AuditKeys(keyring), clock=CLOCK)
-
-
-def write(file: AuditFile, *services: str) -> None:
-    file.write([record(CLOCK.now(), "leaf issued", {"service": each}) for each in services])
-
-
-def written(path: Path, *services: str) -> None:
-    """Write as a server that starts and is killed."""
-    file = opened(path)
-    write(file, *services)
-    file.close()
 
 
 def lines(path: Path) -> list[dict[str, Any]]:

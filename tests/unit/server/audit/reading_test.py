@@ -13,7 +13,7 @@ import tarfile
 import pytest
 
 from caserver.cli import main
-from tests.unit.server.audit.file_test import written
+from tests.testkit.rigs.audit_trail import written
 
 FORMS = {
     "gzip": gzip.compress,

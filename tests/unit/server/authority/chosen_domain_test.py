@@ -13,6 +13,7 @@ from caserver.server.operations.ca import SignLeaves
 from caserver.server.providers.builtin.factory import initial_root_faults
 from tests.testkit.builders.formats import open_stored, parse_initial
 from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.rigs.initialization import WANTED, scene, seed
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
     KEYRING,
@@ -25,7 +26,6 @@ from tests.testkit.rigs.nodes import (
     running,
     why_not,
 )
-from tests.unit.server.authority.initialization_test import WANTED, scene, seed
 
 NAME = "example.org"
 LONGEST = ("x" * 63 + ".") * 3 + "y" * 61

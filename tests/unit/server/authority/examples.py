@@ -57,8 +57,8 @@ from tests.testkit.doubles.fake_raft import ChangingRaft
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.assembled import agent_settings, assembled
+from tests.testkit.rigs.external_provider import VAULT
 from tests.testkit.rigs.nodes import KEYRING, WithoutHandshakes, csr_for, initial_configuration, operator_root
-from tests.unit.server.authority.upkeep.cleanups_test import VAULT
 
 SERVERS = ("n1", "n2", "n3")
 OPERATOR, COLLEAGUE, TOKEN, POLICY, RULE, HOST, LOGIN, NEW = (str(UUID(int=each << 124)) for each in range(1, 9))

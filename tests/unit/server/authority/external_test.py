@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
@@ -20,7 +19,6 @@ from caserver.server.authority.rotation.rotation import ABORTED_CLEANUP_AFTER
 from caserver.server.operations.ca import (
     DROP_AFTER,
     ChangeConfiguration,
-    IssuedLeaf,
     LeavesSigned,
     RotateRoot,
     ServiceKey,
@@ -43,14 +41,23 @@ from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import private_key
+from tests.testkit.rigs.external_provider import (
+    BUILTIN,
+    UNLIMITED,
+    VAULT_A,
+    VAULT_B,
+    accepted_by,
+    assert_seamless,
+    put,
+    scene,
+    vault,
+)
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
     TRUST_DOMAIN,
-    Node,
     active,
     build_node,
     csr_for,
-    initial_configuration,
     leading_node,
     operator_root,
     running,
@@ -58,49 +65,10 @@ from tests.testkit.rigs.nodes import (
     why_not,
 )
 
-UNLIMITED = {"CSRMaxPerSecond": 0}
 CLEANED_UP = 90  # seconds after which a cleanup is done, including the minute of the clock guard
 
 
-def vault(root: str = "root-a", intermediate: str = "inter-a", **more: object) -> dict[str, object]:
-    return {
-        "Address": "https://vault:8200",
-        "Token": "s.token",
-        "RootPKIPath": root,
-        "IntermediatePKIPath": intermediate,
-        **UNLIMITED,
-        **more,
-    }
-
-
-VAULT_A, VAULT_B = vault(), vault("root-b", "inter-b")
 VAULT_B_SAME_PATH = vault("root-b", "inter-a")
-BUILTIN = {**operator_root("ec-256"), **UNLIMITED}
-
-
-async def put(node: Node, config: dict[str, object], **more: Any) -> Any:
-    return await node.configure(config, provider="vault" if "Address" in config else "consul", **more)
-
-
-def scene(**initial: object) -> tuple[Node, FakeVault]:
-    """A server with a generated root, and an external provider."""
-    clock = ManualClock()
-    server = FakeVault(clock)
-    return build_node(FakeLog(), clock=clock, server=server, initial=initial_configuration(**initial)), server
-
-
-def accepted_by(leaf: IssuedLeaf, node: Node) -> dict[str, str | None]:
-    return {root.id: why_not(leaf, root.pem, node.clock.now()) for root in node.state.roots}
-
-
-async def assert_seamless(node: Node, before: list[IssuedLeaf]) -> None:
-    (leaf,) = await node.sign("web")
-    assert set(accepted_by(leaf, node).values()) == {None}
-    for old in before:
-        issuer = node.state.root(old.root_id)
-        assert issuer is not None
-        assert why_not(old, issuer.pem, node.clock.now()) is None
-    before.append(leaf)
 
 
 @pytest.mark.parametrize(

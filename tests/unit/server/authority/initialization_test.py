@@ -10,41 +10,12 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidConfig, NotInitialized, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
-from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ChangeConfiguration
 from caserver.server.state.stored.commands import Initialize
-from tests.testkit.builders.formats import parse_initial
-from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs.initialization import WANTED, scene, seed
 from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
-
-SEED = {
-    "address": "https://vault:8200",
-    "token": "bad",
-    "root_pki_path": "root-a",
-    "intermediate_pki_path": "inter-a",
-    "csr_max_per_second": 0,
-    "cluster_id": CLUSTER_ID,
-}
-WANTED = {
-    "Address": "https://vault:8200",
-    "Token": "s.good",
-    "RootPKIPath": "root-a",
-    "IntermediatePKIPath": "inter-a",
-    "CSRMaxPerSecond": 0,
-}
-
-
-def seed(**changes: object) -> CAConfiguration:
-    return parse_initial("vault", {**SEED, **changes})
-
-
-def scene(initial: CAConfiguration | None = None) -> tuple[Node, FakeVault]:
-    """A server whose file has a wrong token."""
-    clock = ManualClock()
-    server = FakeVault(clock)
-    return build_node(FakeLog(), clock=clock, server=server, initial=initial or seed()), server
 
 
 async def assert_not_initialized(node: Node) -> None:

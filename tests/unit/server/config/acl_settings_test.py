@@ -8,7 +8,7 @@ import pytest
 
 from caserver.common.text.fields import Secret
 from caserver.server.config.acl_settings import ACLSettings
-from tests.unit.server.config.agent_config_test import SINGLE, faults, load
+from tests.testkit.builders.server_configs import SINGLE, faults, load
 
 
 def acl(given: Mapping[str, object], *, at: Path) -> ACLSettings:

@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import base64
 import ipaddress
 import json
 import os
@@ -11,22 +10,25 @@ import pytest
 
 from caserver.common.settings.sources import excess_mode
 from caserver.common.text.fields import Secret
-from caserver.errors import InvalidConfig
-from caserver.server.config.agent_config import AgentConfig, ConnectSettings
+from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.consul_keys import IGNORED
 from caserver.server.config.known_keys import KEYS
 from caserver.server.config.listeners import Limits, Ports
 from caserver.server.config.servers import Peer
-from caserver.server.providers.vault.settings import VaultLocal
 from tests.testkit.builders.formats import parse_initial
+from tests.testkit.builders.server_configs import (
+    CLUSTER,
+    OTHER_SECRET,
+    PEERS,
+    SECRET,
+    SINGLE,
+    TOKEN,
+    check,
+    faults,
+    load,
+)
 
 ROOT = Path(__file__).resolve().parents[4]
-SECRET = base64.b64encode(bytes(range(32))).decode()
-TOKEN = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"
-OTHER_SECRET = base64.b64encode(bytes(range(1, 33))).decode()
-PEERS = {"n1": {"address": "10.0.0.1"}, "n2": {"address": "10.0.0.2"}, "n3": {"address": "10.0.0.3"}}
-SINGLE = {"data_dir": "/var/lib/none", "connect": {"enabled": True}}
-CLUSTER = {**SINGLE, "peer": PEERS, "node_name": "n1", "cluster_secret": SECRET}
 
 
 def owned(path: Path, given: Mapping[str, object]) -> Path:
@@ -35,32 +37,6 @@ def owned(path: Path, given: Mapping[str, object]) -> Path:
     if os.geteuid() == 0:
         os.chown(path, 1, 1)
     return path
-
-
-def check(connect: ConnectSettings) -> None:
-    local = VaultLocal.from_environ({}, file_dir=connect.file_dir)
-    parse_initial(connect.ca_provider, connect.ca_config, local=local)
-
-
-def load(
-    *documents: object, flags: Mapping[str, object] | None = None, environ: Mapping[str, str] | None = None, at: Path
-) -> AgentConfig:
-    """Load documents (HCL text, or mappings as JSON) in order."""
-    paths = []
-    for number, each in enumerate(documents):
-        path = at / f"{number}.{'hcl' if isinstance(each, str) else 'json'}"
-        path.touch(mode=0o600)
-        path.write_text(each if isinstance(each, str) else json.dumps(each))
-        paths.append(str(path))
-    return AgentConfig.load(paths, flags=flags or {}, environ=environ or {}, hostname="host", check_ca=check)
-
-
-def faults(
-    *documents: object, flags: Mapping[str, object] | None = None, environ: Mapping[str, str] | None = None, at: Path
-) -> list[str]:
-    with pytest.raises(InvalidConfig) as caught:
-        load(*documents, flags=flags, environ=environ, at=at)
-    return [line.removeprefix(f"{at}/") for line in caught.value.detail.splitlines()]
 
 
 def test_defaults(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.server.config.agent_config_test import SECRET, SINGLE, load
+from tests.testkit.builders.server_configs import SECRET, SINGLE, load
 
 SERVER = {**SINGLE, "cluster_secret": SECRET}  # causes no warning
 

@@ -1,25 +1,9 @@
 from __future__ import annotations
 
-import ipaddress
-
 import pytest
 
-from caserver.server.config.interfaces import Interface, expand, local_interfaces
-
-
-def interface(name: str, address: str, *, default: bool = False) -> Interface:
-    return Interface(name, ipaddress.ip_address(address), default)
-
-
-MACHINE = [
-    interface("lo", "127.0.0.1"),
-    interface("lo", "::1"),
-    interface("eth0", "fd00::5", default=True),
-    interface("eth0", "10.1.2.3", default=True),
-    interface("eth0", "fe80::1", default=True),
-    interface("eth1", "192.168.7.8"),
-    interface("ppp0", "8.8.4.4", default=True),
-]
+from caserver.server.config.interfaces import expand, local_interfaces
+from tests.testkit.builders.server_configs import MACHINE
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from caserver.server.config.listener_tls import read_certificate
 from caserver.server.config.tls_settings import TLSFiles
 from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
-from tests.unit.pki.tls_test import KEY, LEAF, OTHER_ROOT, ROOT, WEB, connected
+from tests.testkit.traffic.memory_tls import KEY, LEAF, OTHER_ROOT, ROOT, WEB, connected
 
 ENCRYPTED = private_key(mesh.LEAF_KEY).private_bytes(
     Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from caserver.common.net.unix_socket import UnixSocket
-from tests.unit.server.config.agent_config_test import CLUSTER, SINGLE, faults, load
+from tests.testkit.builders.server_configs import CLUSTER, SINGLE, faults, load
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from caserver.common.text.fields import Secret
-from tests.unit.server.config.agent_config_test import CLUSTER, OTHER_SECRET, SECRET, SINGLE, faults, load
+from tests.testkit.builders.server_configs import CLUSTER, OTHER_SECRET, SECRET, SINGLE, faults, load
 
 
 def test_the_cluster_secret_is_read_from_a_file(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import pytest
 from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.tls_settings import TLSFiles
-from tests.unit.server.config.agent_config_test import SINGLE, faults, load
+from tests.testkit.builders.server_configs import SINGLE, faults, load
 
 
 def pair(directory: Path) -> dict[str, object]:

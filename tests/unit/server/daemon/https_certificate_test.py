@@ -24,8 +24,8 @@ from caserver.server.keys.node_identity import NodeIdentity
 from tests.testkit.builders.der import with_unknown_version
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock
-from tests.unit.pki.tls_test import connected
-from tests.unit.server.daemon.reloading_test import Agent, check_connect, config
+from tests.testkit.rigs.reloading import Agent, check_connect, config
+from tests.testkit.traffic.memory_tls import connected
 
 KEYRING = Keyring([bytes(range(32))])
 CA = "".join(HttpsCA(KEYRING).pems)

@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -15,34 +14,10 @@ from caserver.errors import InvalidConfig, ReloadFailed
 from caserver.server.api.documents.agent import KeptSetting, Reloaded
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.config.agent_config import AgentConfig
-from caserver.server.daemon.endpoints import Endpoints
 from caserver.server.daemon.reloading import Reloading
-from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.rigs.nodes import KEYRING
-
-
-def config(**flags: object) -> AgentConfig:
-    """The settings of a node in memory."""
-    given = {key.replace("__", "."): value for key, value in flags.items()}
-    return AgentConfig.load([], flags={"dev": True, **given}, environ={}, hostname="n1")
-
-
-@dataclass
-class Agent:
-    """Records the settings that it applies."""
-
-    applied: list[AgentConfig] = field(default_factory=list)
-    endpoints: list[Endpoints] = field(default_factory=list)
-    initialized: bool = True
-
-    def apply(self, settings: AgentConfig, endpoints: Endpoints) -> None:
-        self.applied.append(settings)
-        self.endpoints.append(endpoints)
-
-
-def check_connect(settings: AgentConfig) -> None:
-    parse_initial(settings.connect.ca_provider, settings.connect.ca_config)
+from tests.testkit.rigs.reloading import Agent, check_connect, config
 
 
 def reloading(agent: Agent, before: AgentConfig, read: Callable[[], AgentConfig]) -> Reloading:

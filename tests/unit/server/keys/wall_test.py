@@ -14,7 +14,7 @@ from functools import cache
 import pytest
 
 from caserver.server.keys.keyring import Keyring
-from tests.unit.architecture_test import PACKAGE, dotted, imports, within
+from tests.testkit.judges.imports import PACKAGE, dotted, imports, within
 
 KEYS = "server.keys"
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from caserver.errors import Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.state.views.lineage import lineage
+from tests.testkit.builders.vault_configs import VAULT
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.leaf_rig import LIFE, new_cache, running
 from tests.testkit.rigs.nodes import DAY, active, leading_node
-from tests.unit.server.authority.upkeep.forecast_test import VAULT
 
 
 async def test_a_leaf_that_is_not_valid_yet_is_replaced() -> None:

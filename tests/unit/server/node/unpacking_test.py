@@ -18,7 +18,7 @@ import pytest
 from caserver.errors import InvalidArchive
 from caserver.server.node.archive import unpack
 from caserver.server.node.unpacking import open_snapshot
-from tests.unit.server.node.archive_test import CONSULS, made, members, packed, refusal, resummed
+from tests.testkit.builders.archives import CONSULS, made, members, packed, refusal, resummed
 
 OURS = made()
 FILES = list(members(OURS).items())

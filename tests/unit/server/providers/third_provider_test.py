@@ -1,11 +1,9 @@
 """A provider that the authority has never heard of works through its abilities alone."""
 
 import json
-from contextlib import asynccontextmanager
 
 import pytest
 
-from caserver.common.environment import InlineWorkers
 from caserver.errors import Conflict, InvalidConfig, ProviderRefused
 from caserver.pki.keys import public_key_der
 from caserver.server.acl.permissions import Caller
@@ -20,37 +18,17 @@ from caserver.server.operations.ca import (
     SignForClients,
     UndoRotation,
 )
-from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.views.lifecycle import rotation_at
-from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.doubles.key_device import PIN, DeviceSettings, KeyDevice
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import private_key
-from tests.testkit.rigs.nodes import active, build_node, running, why_not
+from tests.testkit.rigs.nodes import active, build_node, running
+from tests.testkit.rigs.third_provider import CONFIG, accepted_by, providers, with_device
 
-CONFIG = {"Slot": "one", "PIN": PIN, "CSRMaxPerSecond": 0}
 DAY = 24 * 3600
-
-
-def providers(device):
-    return {"consul": BuiltinFactory(device.clock, SeededEntropy(5), InlineWorkers()), "device": device}
-
-
-@asynccontextmanager
-async def with_device(**config):
-    """Yield a server that has rotated from the built-in provider to the device, the device, and the first root."""
-    device = KeyDevice(ManualClock())
-    async with running(build_node(FakeLog(), clock=device.clock, providers=providers(device))) as node:
-        first = active(node)
-        assert (await node.configure({**CONFIG, **config}, provider="device")).rotated
-        yield node, device, first
-
-
-async def accepted_by(node, *roots):
-    (leaf,) = await node.sign("web")
-    return all(why_not(leaf, root.pem, node.clock.now()) is None for root in roots)
 
 
 async def test_rotations_to_it_within_it_and_back_keep_every_proxy_working():

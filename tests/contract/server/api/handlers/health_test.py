@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.cli import main
-from tests.contract.acl_world import MASTER, ON, guarded
-from tests.contract.world import START, World, running
+from tests.testkit.api.acl_world import MASTER, ON, guarded
+from tests.testkit.api.world import START, World, running
 from tests.testkit.doubles.fakes import settle
 
 METRICS = "/v1/agent/metrics"

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from caserver.errors import ReloadFailed
 from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.acl_world import MASTER, UNKNOWN, get, guarded, secret_of
-from tests.contract.world import Response, World, running, waiting
+from tests.testkit.api.acl_world import MASTER, UNKNOWN, get, guarded, secret_of
+from tests.testkit.api.world import Response, World, running, waiting
 
 MEMBERS, NODES, CHECKS = "/v1/agent/members", "/v1/catalog/nodes", "/v1/health/node/"
 METADATA = {"X-Consul-Index", "X-Consul-Knownleader", "X-Consul-Lastcontact"}

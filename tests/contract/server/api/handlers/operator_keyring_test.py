@@ -4,7 +4,7 @@ import json
 
 from caserver.server.raft.ports import KeyReport
 from caserver.server.state.machine.sealing import sealed_values
-from tests.contract.world import running
+from tests.testkit.api.world import running
 
 KEYRING = "/v1/operator/keyring"
 

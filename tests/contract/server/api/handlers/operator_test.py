@@ -1,27 +1,15 @@
 import json
 import re
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from caserver.server.raft.status import PeerStatus
-from tests.contract.world import World, running
+from tests.testkit.api.operator_routes import AUDIT, CONFIGURATION, GONE, HEALTH, LEARNER, METRICS, read
+from tests.testkit.api.world import running
 
-CONFIGURATION = "/v1/operator/raft/configuration"
 TRANSFER = "/v1/operator/raft/transfer-leader"
-HEALTH = "/v1/operator/autopilot/health"
-AUDIT = "/v1/operator/audit"
 AUTOPILOT = "/v1/operator/autopilot/configuration"
-METRICS = "/v1/agent/metrics"
-LEARNER = PeerStatus(connected=True, voter=False, last_contact=0.01, steady_for=1.0, last_index=3, last_term=1)
-GONE = PeerStatus(connected=False, voter=True, last_contact=None, steady_for=1.0, last_index=0, last_term=0)
-
-
-async def read(world: World, path: str) -> Any:
-    answered = await world.fetch("GET", path)
-    assert answered.status == 200, answered.text
-    return json.loads(answered.text)
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])

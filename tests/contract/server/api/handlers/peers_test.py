@@ -11,8 +11,8 @@ import pytest
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import ChangeAnswer, NotCommitted, OutcomeUnknown, Verdict
-from tests.contract.server.api.handlers.operator_test import AUDIT, CONFIGURATION, GONE, HEALTH, LEARNER, METRICS, read
-from tests.contract.world import running, waiting
+from tests.testkit.api.operator_routes import AUDIT, CONFIGURATION, GONE, HEALTH, LEARNER, METRICS, read
+from tests.testkit.api.world import running, waiting
 
 PEER = "/v1/operator/raft/peer"
 ADD = f"{PEER}?id=n4&address=10.0.0.4"

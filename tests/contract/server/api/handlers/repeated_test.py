@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.contract.acl_world import MASTER, get, guarded, made_token, put
+from tests.testkit.api.acl_world import MASTER, get, guarded, made_token, put
 
 CA = "/v1/connect/ca"
 

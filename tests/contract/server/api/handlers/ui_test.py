@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.world import running
+from tests.testkit.api.world import running
 
 UI = Path(__file__).resolve().parents[5] / "caserver" / "server" / "ui"
 

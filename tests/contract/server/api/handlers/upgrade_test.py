@@ -17,7 +17,7 @@ from caserver.server.state.machine.codec import decode_state
 from caserver.server.state.stored.commands import ExpireLeaves, RaiseLevel
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.results import Refused
-from tests.contract.world import running
+from tests.testkit.api.world import running
 from tests.testkit.builders.states import NOW, applied, initialized, restores
 
 OLD = Release("0.1.0", 1)

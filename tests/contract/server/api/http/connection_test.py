@@ -6,7 +6,6 @@ import asyncio
 import gc
 import gzip
 import socket
-import ssl
 import tracemalloc
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -17,10 +16,9 @@ import pytest
 
 from caserver.server.api.http.front import AHEAD_MAX, PIECE
 from caserver.server.api.http.incoming import HEAD_MAX
-from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.acl_world import MASTER, guarded
-from tests.contract.world import World, closed, parsed, running
-from tests.testkit.builders.web_certs import WebCA, client_context
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.connections import over_tls, serve, until
+from tests.testkit.api.world import World, closed, parsed, running
 
 KIB = 1024
 LIVE = b"GET /v1/status/live HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -29,23 +27,6 @@ SIGN = "/v1/connect/ca/sign"
 CROWD = 40
 # Memory limit of one connection: its body, pipelined requests and parser, and 32 KiB for its other objects.
 SHARE = AHEAD_MAX + 3 * PIECE + 32 * KIB
-
-
-async def serve(world: World, **options: float) -> None:
-    """Replace the server by one with other settings."""
-    await world.server.close()
-    world.server = ApiServer(world.node, [Listener("127.0.0.1", 0)], **options)  # type: ignore[arg-type]
-    await world.server.start()
-
-
-async def until(condition: object) -> None:
-    """Wait until a condition on the sockets of this process holds."""
-    assert callable(condition)
-    for _ in range(4000):
-        if condition():
-            return
-        await asyncio.sleep(0.005)
-    raise AssertionError("it did not happen")
 
 
 def paused(world: World) -> list[bool]:
@@ -131,19 +112,6 @@ async def test_pipelined_requests_hold_little_memory(endless: bytes, size: int) 
         waiting = request(f"/v1/connect/ca/roots?index={index}", method="GET")
 
         assert await traced(world, waiting, endless, size) < SHARE
-
-
-async def over_tls(world: World, directory: Path) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Replace the server by one with HTTPS, and connect to it."""
-    ca = WebCA(directory)
-    pair = ca.issue("server")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(pair.cert, pair.key)
-    await world.server.close()
-    world.server = ApiServer(world.node, [Listener("127.0.0.1", 0, context)])
-    await world.server.start()
-    address = world.server.addresses[0]
-    return await asyncio.open_connection(*address, ssl=client_context(ca.file), server_hostname="localhost")
 
 
 async def test_requests_over_tls_are_answered_at_once(tmp_path: Path) -> None:

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.world import Response, World, closed, parsed, running
+from tests.testkit.api.acl_world import MASTER, get, guarded, put
+from tests.testkit.api.world import Response, World, closed, parsed, running
 
 PLACES = 20
 LIVE = "/v1/status/live"

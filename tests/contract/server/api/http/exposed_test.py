@@ -1,18 +1,16 @@
 """Plain HTTP on all addresses serves secrets only to connections that stay on loopback."""
 
-import asyncio
-
 import pytest
 
 from caserver.common.net.listening import Limits
 from caserver.server.api.http.front import Connection, Entrance, Front
 from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.serving.responder import Responder
-from tests.contract.world import parsed, running
+from tests.testkit.api.connections import LOOPBACK, Wire
+from tests.testkit.api.world import running
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 LEAF = "/v1/agent/connect/ca/leaf/web"
-LOOPBACK = ("127.0.0.1", "127.0.0.1")
 OTHERS = [
     ("192.0.2.7", "192.0.2.1"),
     ("192.0.2.1", "192.0.2.1"),
@@ -21,23 +19,6 @@ OTHERS = [
     ("::ffff:192.0.2.7", "::ffff:192.0.2.1"),
     ("::1:2", "::1"),
 ]
-
-
-class Wire(asyncio.Transport):
-    """A socket between any two addresses."""
-
-    def __init__(self, remote, local):
-        super().__init__({"peername": (remote, 40000), "sockname": (local, 8500)})
-        self.answers = asyncio.Queue()
-
-    def write(self, data):
-        self.answers.put_nowait(parsed(data))
-
-    def is_closing(self):
-        return False
-
-    def set_write_buffer_limits(self, high=None, low=None):
-        pass
 
 
 def listener(world):

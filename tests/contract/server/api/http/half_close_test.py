@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from tests.contract.server.api.http.connection_test import until
-from tests.contract.world import closed, running
+from tests.testkit.api.connections import until
+from tests.testkit.api.world import closed, running
 
 ROOTS = b"GET /v1/connect/ca/roots HTTP/1.1\r\nHost: x\r\n\r\n"
 LEAF = b"GET /v1/agent/connect/ca/leaf/web?index=0 HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.common.net.listening_test import until
-from tests.contract.server.api.http.connection_test import over_tls
-from tests.contract.world import World, closed, running, waiting
+from tests.testkit.api.connections import over_tls
+from tests.testkit.api.world import World, closed, running, waiting
 from tests.testkit.builders.web_certs import WebCA, client_context
 from tests.testkit.doubles.fakes import settle
+from tests.testkit.waiting import until
 
 ROOTS = b"GET /v1/connect/ca/roots HTTP/1.1\r\nHost: x\r\n\r\n"
 RELOAD = b"PUT /v1/agent/reload HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n"

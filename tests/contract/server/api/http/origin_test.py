@@ -8,8 +8,8 @@ from caserver.errors import Misdirected, PermissionDenied
 from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.routes.table import ROUTES
 from caserver.server.api.serving.server import ApiServer, Listener
-from tests.contract.acl_world import MASTER, guarded
-from tests.contract.world import World, running
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.world import World, running
 
 HOSTS = Hosts({"ca1", "ca2.example.org."}, trusted={"ca.example.com", "*.mesh.example"})
 CONFIGURATION = "/v1/connect/ca/configuration"

@@ -17,7 +17,7 @@ from caserver.common.net.slow_readers import BYTES_MAX
 from caserver.server.api.serving.server import ApiServer, Listener
 from caserver.server.state.stored.commands import AddPartner, SetPolicy
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner
-from tests.contract.acl_world import MASTER, guarded
+from tests.testkit.api.acl_world import MASTER, guarded
 from tests.testkit.builders.acl_states import policy
 from tests.testkit.builders.web_certs import WebCA, client_context
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from caserver.server.api.routes.table import ROUTES
 from caserver.server.state.stored.commands import AddPartner
 from caserver.server.state.stored.federation import Endpoint
-from tests.contract.acl_world import MASTER, guarded, put
+from tests.testkit.api.acl_world import MASTER, guarded, put
 from tests.testkit.builders.partner_states import partner
 
 

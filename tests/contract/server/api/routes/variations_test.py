@@ -17,7 +17,7 @@ from caserver.server.api.serving.routing import EXACT, SUBTREES, PathRoutes
 from caserver.server.api.serving.server import ApiServer, Listener
 from caserver.server.node.archive import read_meta
 from tests.contract.consul.differences import NO_ROUTE
-from tests.contract.world import Response, World, closed, parsed, running
+from tests.testkit.api.world import Response, World, closed, parsed, running
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 ROOTS = "/v1/connect/ca/roots"

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.contract.acl_world import MASTER, guarded
-from tests.contract.world import Response, World, waiting
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.world import Response, World, waiting
 
 ROOTS, CACHED_ROOTS, LEAF = "/v1/connect/ca/roots", "/v1/agent/connect/ca/roots", "/v1/agent/connect/ca/leaf/web"
 PATHS = [

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.overload import FULL, PLACES
-from tests.contract.acl_world import MASTER, guarded, secret_of
-from tests.contract.world import Response, World, closed, parsed
+from tests.testkit.api.acl_world import MASTER, guarded, secret_of
+from tests.testkit.api.world import Response, World, closed, parsed
 from tests.testkit.rigs.leaf_rig import overload
 
 LEAF = "/v1/agent/connect/ca/leaf/"

@@ -12,11 +12,11 @@ from caserver.server.api.call import Call
 from caserver.server.api.handlers.connect_ca import put_sign
 from caserver.server.api.options import Options
 from caserver.server.authority.leaves.runaways import LASTS, PAUSE
-from tests.contract.acl_world import MASTER, get, guarded, put, secret_of
-from tests.contract.server.api.handlers.ca_status_test import read
-from tests.contract.server.api.serving.signing_abuse_test import csr, rules
-from tests.features.hosts.api_test import join, made, proof
-from tests.features.logins.api_test import set_up, token_of
+from tests.testkit.api.acl_world import MASTER, get, guarded, put, secret_of
+from tests.testkit.api.ca_status import read
+from tests.testkit.api.hosts import join, made, proof
+from tests.testkit.api.logging_in import set_up, token_of
+from tests.testkit.api.signing import csr, rules
 
 RATE = 4  # leaves per second
 LIMITED = {"CSRMaxPerSecond": RATE}

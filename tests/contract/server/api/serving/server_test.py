@@ -26,7 +26,7 @@ from caserver.server.api.serving.server import ApiServer, Listener
 from caserver.server.node.leaf_requests import LeafRequests
 from caserver.server.operations.ca import LeavesSigned, SignForClients
 from caserver.server.operations.request import Answer, Request
-from tests.contract.world import CLUSTER_ID, World, closed, parsed, running
+from tests.testkit.api.world import CLUSTER_ID, World, closed, parsed, running
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.keys import private_key
 

@@ -18,8 +18,8 @@ from caserver.server.api.http.front import Connection, Entrance, Front
 from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.options import Options
 from caserver.server.api.serving.responder import Responder
-from tests.contract.server.api.http.exposed_test import LOOPBACK, Wire
-from tests.contract.world import running
+from tests.testkit.api.connections import LOOPBACK, Wire
+from tests.testkit.api.world import running
 
 ROOTS = "/v1/connect/ca/roots"
 

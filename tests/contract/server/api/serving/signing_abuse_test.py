@@ -8,27 +8,16 @@ from collections import Counter
 import pytest
 
 from caserver.common.text.fields import Secret
-from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
-from caserver.pki.spiffe import ServiceID
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import ClientCSR, IssuedLeaf, ServiceKey, SignForClients
-from tests.contract.acl_world import get, guarded, put, secret_of
-from tests.contract.world import World
+from tests.testkit.api.acl_world import get, guarded, put, secret_of
+from tests.testkit.api.signing import csr, rules
+from tests.testkit.api.world import World
 from tests.testkit.keys import private_key
 
 SIGN = "/v1/connect/ca/sign"
 LIST = 100  # CSRs of one request
-
-
-def rules(service: str) -> str:
-    return f'service "{service}" {{ policy = "write" }}'
-
-
-def csr(world: World, service: str) -> str:
-    domain = world.log.state.trust_domain
-    assert domain is not None
-    return make_csr(private_key("ec-256"), ServiceID(domain, "dc1", service).uri)
 
 
 def unproven(pem: str) -> str:

@@ -7,9 +7,9 @@ from email.utils import parsedate_to_datetime
 import pytest
 import pytest_asyncio
 
-from tests.contract.acl_world import MASTER, guarded
-from tests.contract.server.api.http.connection_test import serve
-from tests.contract.world import World, closed, parsed
+from tests.testkit.api.acl_world import MASTER, guarded
+from tests.testkit.api.connections import serve
+from tests.testkit.api.world import World, closed, parsed
 
 ROOTS, OPTIONS = "/v1/connect/ca/roots", "close, caserver-signs"
 

@@ -9,26 +9,15 @@ from cryptography import x509
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.server.operations.ca import DistrustRoot, Effect, InstallChain, MakeCSR, RenewIntermediate, RotateRoot
 from caserver.server.operations.grants import ChangeGrant, Names
-from tests.contract.server.providers.vault.rotation_test import leading
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders.company import Company
 from tests.testkit.programs.openbao import unique
+from tests.testkit.programs.vault import sign_into
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import why_not
+from tests.testkit.rigs.vault_leader import leading
 
 pytestmark = pytest.mark.slow
-
-
-def sign_into(server, path, company, *above, **terms):
-    """Create an intermediate in Vault, and make it the default issuer."""
-    csr = server.ask(
-        "POST", f"{path}/intermediate/generate/internal", {"common_name": unique("Mesh"), "key_type": "ec"}
-    )["csr"]
-    signed = company.sign(csr, **terms)
-    answer = server.ask("POST", f"{path}/intermediate/set-signed", {"certificate": "".join((signed, *above))})
-    (issuer,) = (issuer for issuer, key in answer["mapping"].items() if key)
-    server.ask("POST", f"{path}/config/issuers", {"default": issuer})
-    return signed
 
 
 async def refusals(leader):

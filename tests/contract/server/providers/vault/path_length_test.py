@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from caserver.errors import InvalidConfig
-from tests.contract.pki.verifiers_test import Question, go_errors
-from tests.contract.server.providers.vault.rotation_test import leading
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault import VaultLab
 from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.programs.verifiers import Question, go_errors
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, split_chain
+from tests.testkit.rigs.vault_leader import leading
 
 pytestmark = pytest.mark.slow
 

@@ -3,82 +3,30 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
 from caserver.cli import main
-from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Prepared, Provider, SignedLeaf
 from tests.testkit.manual import section
-from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of
+from tests.testkit.programs.vault_policies import POLICIES, PolicyCase, path_in
 from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import CLUSTER_ID
 
 pytestmark = pytest.mark.slow
 
-DIRECTORY = Path(__file__).resolve().parents[5] / "deploy" / "vault"
-POLICIES: Mapping[str, tuple[str, ...]] = {
-    mode: tuple(
-        line for line in (DIRECTORY / f"policy-{mode}.hcl").read_text().splitlines() if line.startswith("path ")
-    )
-    for mode in ("managed", "operator")
-}
 TOKEN_LINES = ("auth/token/lookup-self", "auth/token/renew-self", "sys/capabilities-self")
 EVERY_LINE = [
     (mode, line) for mode, lines in POLICIES.items() for line in lines if "self-issued" not in line
 ]  # required ones
 
 
-def path_in(line: str) -> str:
-    found = re.match(r'path "([^"]+)"', line)
-    assert found is not None
-    return found[1]
-
-
 def named(line: str) -> str:
     return path_in(line).replace("/", "_")
-
-
-@dataclass(frozen=True)
-class PolicyCase:
-    """Two roots and an intermediate path for one policy."""
-
-    mode: str
-    server: Server
-    roots: tuple[str, str]
-    intermediate: str
-
-    @classmethod
-    def of(cls, mode: str, server: Server) -> PolicyCase:
-        case = cls(mode, server, (unique("root"), unique("root")), unique("inter"))
-        if mode == "operator":
-            for path in (*case.roots, case.intermediate):
-                server.mount(path)
-            for path in case.roots:
-                server.ask("POST", f"{path}/root/generate/internal", {"common_name": f"Root {path}", "ttl": "8760h"})
-        return case
-
-    def token(self, without: str | None = None) -> str:
-        """Create a token with the policy for both roots, without one line."""
-        lines = [line for line in POLICIES[self.mode] if line != without]
-        texts = ["\n".join(lines).replace("ROOT", root).replace("INTER", self.intermediate) for root in self.roots]
-        return self.server.restricted_token("\n".join(dict.fromkeys("\n".join(texts).splitlines())))
-
-    def configuration(self, vault: VaultLab, token: str, number: int = 0) -> CAConfiguration:
-        return vault.configuration(root=self.roots[number], intermediate=self.intermediate, token=Secret(token))
-
-    def missing(self, line: str) -> tuple[str, ...]:
-        """Return the path of a line as errors show it, for both roots."""
-        return tuple(
-            f'path "{path_in(line).replace("ROOT", root).replace("INTER", self.intermediate)}"' for root in self.roots
-        )
 
 
 def interrupted(configuration: CAConfiguration, vault: VaultLab) -> None:

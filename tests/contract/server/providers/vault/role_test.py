@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from caserver.server.providers.ports import SignedLeaf
 from caserver.server.state.stored.model import Effective
-from tests.contract.server.providers.vault.policies_test import POLICIES, PolicyCase
 from tests.testkit.programs.vault import listed, now, order
+from tests.testkit.programs.vault_policies import POLICIES, PolicyCase
 from tests.testkit.programs.vault_programs import both_programs
 
 pytestmark = both_programs

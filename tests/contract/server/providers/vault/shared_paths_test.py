@@ -14,10 +14,9 @@ from caserver.server.ca_settings.configuration import parse_initial
 from caserver.server.operations.ca import RenewIntermediate, SignLeaves
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
-from tests.cluster.from_consul_test import successor
-from tests.contract.server.providers.vault.rotation_test import Leader
 from tests.testkit.doubles.fakes import FakeLog
 from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, wait_for
+from tests.testkit.processes.snapshots import successor
 from tests.testkit.programs import openssl
 from tests.testkit.programs.consul import ConsulCluster, find_program
 from tests.testkit.programs.openbao import unique
@@ -26,6 +25,7 @@ from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.assembled import assembled
 from tests.testkit.rigs.in_process import SteppedClock
 from tests.testkit.rigs.nodes import CLUSTER_ID, KEYRING, csr_for
+from tests.testkit.rigs.vault_leader import Leader
 
 pytestmark = pytest.mark.slow
 

@@ -7,10 +7,10 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.server.providers.vault.settings import VaultLocal
-from tests.contract.server.providers.vault.health_test import approle, bound, codes, until
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault import now, order, with_vault
 from tests.testkit.programs.vault_access import EVERYTHING, Access
+from tests.testkit.programs.vault_health import approle, bound, codes, until
 from tests.testkit.programs.vault_programs import both_programs
 
 pytestmark = pytest.mark.slow

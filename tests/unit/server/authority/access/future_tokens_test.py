@@ -10,7 +10,7 @@ from caserver.server.authority.clock_guard import LIMIT
 from caserver.server.state.stored.commands import DeleteToken, SetHost, SetToken
 from caserver.server.state.stored.login import Host
 from tests.testkit.builders.acl_states import token
-from tests.unit.server.acl.gate_test import Rig
+from tests.testkit.rigs.gate import Rig
 
 YEAR = 365 * 86400
 

@@ -6,8 +6,7 @@ import asyncio
 
 from caserver.server.authority.leaves.issuance import GATHER_FROM, GATHER_SECONDS
 from tests.testkit.doubles.fakes import settle
-from tests.testkit.rigs.nodes import csr_for, leading_node
-from tests.unit.server.authority.leaves.issuance_test import batches, results_of
+from tests.testkit.rigs.nodes import batches, csr_for, leading_node, results_of
 
 
 class StillLoop(asyncio.SelectorEventLoop):

@@ -16,7 +16,6 @@ from caserver.server.operations.ca import (
     LeavesSigned,
     ServiceKey,
     SignForClients,
-    SignLeaves,
     Terms,
 )
 from caserver.server.operations.request import Failure
@@ -27,28 +26,17 @@ from tests.testkit.keys import private_key
 from tests.testkit.rigs.nodes import (
     DATACENTER,
     TRUST_DOMAIN,
-    Node,
+    batches,
     build_node,
     csr_for,
     initial_configuration,
     leading_node,
     operator_root,
+    results_of,
     running,
     split_chain,
     why_not,
 )
-
-
-async def results_of(node: Node, *csrs: str) -> tuple[IssuedLeaf | Failure, ...]:
-    answer = await node.execute(Caller(), SignLeaves(csrs))
-    assert isinstance(answer, LeavesSigned)
-    return answer.results
-
-
-def batches(node: Node) -> list[int]:
-    return [
-        len(command.batch.services) for command in node.log.applied(IssueLeaves) if isinstance(command, IssueLeaves)
-    ]
 
 
 async def test_a_leaf_is_recorded_and_signed_and_verifies_with_the_root() -> None:

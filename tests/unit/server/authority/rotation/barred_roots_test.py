@@ -15,9 +15,9 @@ from caserver.server.state.machine.removals import ROOTS_MAX, bar_roots, barred_
 from caserver.server.state.stored.commands import BeginChange
 from caserver.server.state.views.held_keys import key_of
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs.external_provider import VAULT_A, put, scene
 from tests.testkit.rigs.nodes import TRUST_DOMAIN, active, build_node, running
 from tests.unit.server.authority.examples import NOW, states
-from tests.unit.server.authority.external_test import VAULT_A, put, scene
 
 
 async def barred(node, server, *, distrusted):

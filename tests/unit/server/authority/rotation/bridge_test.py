@@ -12,8 +12,13 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import ChangeConfiguration, InstallChain, UndoRotation
 from caserver.server.operations.grants import ChangeGrant, Names
 from tests.testkit.builders.company import Company
+from tests.testkit.rigs.below_company import (
+    company,
+    csr,
+    install,
+    node,
+)
 from tests.testkit.rigs.nodes import DAY, active
-from tests.unit.server.authority.rotation.external_root_test import company, csr, install, node
 
 __all__ = ["company", "node"]
 

@@ -17,8 +17,15 @@ from caserver.pki.keys import pkcs8_pem
 from caserver.server.operations.ca import ChangeConfiguration, InstallChain
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.builders.mesh import NOW
+from tests.testkit.rigs.below_company import (
+    company,
+    csr,
+    limited,
+    node,
+    refusal,
+    refusals,
+)
 from tests.testkit.rigs.nodes import TRUST_DOMAIN
-from tests.unit.server.authority.rotation.external_root_test import company, csr, node, refusals
 
 __all__ = ["company", "node"]
 
@@ -26,10 +33,6 @@ URI, DNS = x509.UniformResourceIdentifier, x509.DNSName
 EXAMPLE = x509.DirectoryName(x509.Name.from_rfc4514_string("O=Example"))
 OTHER = x509.DirectoryName(x509.Name.from_rfc4514_string("O=Other"))
 NOT_CRITICAL = (x509.BasicConstraints(ca=True, path_length=None), False)
-
-
-def limited(permitted, excluded=None, *, critical=True):
-    return {"extensions": [(x509.NameConstraints(permitted, excluded), critical)]}
 
 
 def issuer_always(company):
@@ -42,15 +45,6 @@ def edited(pem, old, new):
     der = load_certificate(pem).public_bytes(Encoding.DER)
     assert old in der
     return Block("CERTIFICATE", base64.b64encode(der.replace(old, new)).decode()).pem
-
-
-async def refusal(node, chain):
-    """Return the text of a refusal, which the dry run has, too."""
-    planned = (await node.change(InstallChain(chain, dry_run=True))).faults
-    with pytest.raises(InvalidConfig) as refused:
-        await node.change(InstallChain(chain))
-    assert "\n".join(planned) == refused.value.detail
-    return refused.value.detail
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from caserver.pki.chain import CROSS_SIGNED_MAX, accepts, leads_to
 from caserver.server.authority.rotation.cross_signers import leaving, vouching
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lineage import root_of
-from tests.contract.revoking import fleet_of, read
+from tests.testkit.api.revoking import fleet_of, read
 from tests.testkit.builders import mesh
 
 KEY = "ec-256"

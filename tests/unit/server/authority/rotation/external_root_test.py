@@ -7,7 +7,6 @@ from datetime import timedelta
 from functools import partial
 
 import pytest
-import pytest_asyncio
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -21,7 +20,6 @@ from caserver.server.operations.ca import (
     DistrustRoot,
     Effect,
     InstallChain,
-    MakeCSR,
     RenewIntermediate,
     RotateRoot,
     UndoRotation,
@@ -33,6 +31,8 @@ from caserver.server.state.stored.commands import BeginChange, SetCSR, SetPendin
 from caserver.server.state.stored.results import Reason
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs import below_company
+from tests.testkit.rigs.below_company import URI, csr, install, refusals
 from tests.testkit.rigs.nodes import (
     DAY,
     TRUST_DOMAIN,
@@ -45,35 +45,8 @@ from tests.testkit.rigs.nodes import (
     why_not,
 )
 
-URI = f"spiffe://{TRUST_DOMAIN}"
-
-
-@pytest_asyncio.fixture
-async def node():
-    async with running(build_node(FakeLog(), handshakes=True)) as found:
-        yield found
-
-
-@pytest.fixture
-def company(node):
-    return Company.root(node.clock.now())
-
-
-async def csr(node, **options):
-    return (await node.execute(Caller(), MakeCSR(**options))).csr
-
-
-async def install(node, company, *above, **terms):
-    """Have the CSR signed, and install it with the CAs ``above`` the company."""
-    signed = company.sign(await csr(node), **terms)
-    return await node.change(InstallChain("".join((company.pem, signed, *above))))
-
-
-async def refusals(node, *roots):
-    """Return why a new leaf fails under each listed root alone, and under each of ``roots``."""
-    (leaf,) = await node.sign("web")
-    pems = (*(root.pem for root in node.state.roots), *roots)
-    return [why for pem in pems if (why := why_not(leaf, pem, node.clock.now()))]
+node = below_company.node
+company = below_company.company
 
 
 async def passes(node, seconds):

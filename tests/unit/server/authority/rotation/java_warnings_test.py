@@ -7,9 +7,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caserver.server.operations.ca import InstallChain
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.company_chains import DNS, OID, UPN, URI, directory
+from tests.testkit.rigs.below_company import (
+    company,
+    csr,
+    limited,
+    node,
+    refusal,
+)
 from tests.testkit.rigs.nodes import TRUST_DOMAIN
-from tests.unit.server.authority.rotation.company_output_test import limited, refusal
-from tests.unit.server.authority.rotation.external_root_test import company, csr, node
 
 __all__ = ["company", "node"]
 

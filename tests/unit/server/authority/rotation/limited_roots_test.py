@@ -13,8 +13,8 @@ from caserver.pki.certificates import to_pem
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.keys import private_key
+from tests.testkit.rigs.external_provider import BUILTIN, VAULT_A, VAULT_B, assert_seamless, put, scene, vault
 from tests.testkit.rigs.nodes import active, build_node, running
-from tests.unit.server.authority.external_test import BUILTIN, VAULT_A, VAULT_B, assert_seamless, put, scene, vault
 
 
 def limited_root(server: FakeVault, path: str, *extensions: x509.ExtensionType) -> None:

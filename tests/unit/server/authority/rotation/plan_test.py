@@ -22,9 +22,9 @@ from caserver.server.providers.vault.settings import VaultConfiguration
 from caserver.server.state.stored.model import CARoot, CAState, Configuration, Effective, Index, RootID
 from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders.formats import parse_initial
+from tests.testkit.builders.mesh import special_root
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import operator_root
-from tests.unit.pki.chain_test import special_root
 
 NOW = 1_800_000_000
 DAY = 24 * 3600

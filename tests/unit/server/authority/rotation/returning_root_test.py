@@ -26,9 +26,9 @@ from caserver.server.state.stored.commands import ActivateRoot, BeginReturn
 from caserver.server.state.stored.model import BELOW_MAX, CAState
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.rigs.below_company import URI, csr, install, refusals
+from tests.testkit.rigs.external_provider import VAULT_A, put, scene
 from tests.testkit.rigs.nodes import DAY, KEYRING, active, build_node, running
-from tests.unit.server.authority.external_test import VAULT_A, put, scene
-from tests.unit.server.authority.rotation.external_root_test import URI, csr, install, refusals
 
 FLAG = "install-chain -allow-withdrawn-root"
 

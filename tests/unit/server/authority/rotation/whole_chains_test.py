@@ -39,12 +39,12 @@ from caserver.server.state.views.links import NewChains
 from tests.testkit.builders import mesh as pki
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.states import restores
+from tests.testkit.builders.vault_configs import VAULT
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.judges.paths import verify_whole_chain
 from tests.testkit.rigs.leaf_rig import new_cache
 from tests.testkit.rigs.nodes import DAY, Node, active, leading_node, operator_root, split_chain, why_not
-from tests.unit.server.authority.upkeep.forecast_test import VAULT
 
 
 @dataclass

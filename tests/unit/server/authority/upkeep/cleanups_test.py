@@ -14,18 +14,11 @@ from caserver.server.authority.writes import Write
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.rigs.external_provider import VAULT
 from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
 
 TRIED = 90  # seconds after which a cleanup was tried, clock guard included
 BUILTIN = {**operator_root("ec-256"), "CSRMaxPerSecond": 0}
-VAULT = {
-    "Address": "https://vault:8200",
-    "Token": "s.sesame",
-    "RootPKIPath": "root-a",
-    "IntermediatePKIPath": "team/inter-a",
-    "Namespace": "mesh",
-    "CSRMaxPerSecond": 0,
-}
 
 
 def scene() -> tuple[Node, FakeVault]:

@@ -9,18 +9,12 @@ from caserver.errors import ProviderUnavailable
 from caserver.server.authority.upkeep.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
 from caserver.server.operations.ca import Expiry
 from caserver.server.state.stored.commands import SetIntermediate
+from tests.testkit.builders.vault_configs import VAULT
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.rigs.nodes import DAY, Node, build_node, initial_configuration, leading_node, operator_root, running
 
 HOUR = 3600
-VAULT = {
-    "Address": "https://vault:8200",
-    "Token": "s.token",
-    "RootPKIPath": "root-a",
-    "IntermediatePKIPath": "inter-a",
-    "CSRMaxPerSecond": 0,
-}
 
 
 def shown(node: Node) -> list[tuple[str, str, str, bool]]:

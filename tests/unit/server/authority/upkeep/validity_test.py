@@ -6,11 +6,11 @@ from caserver.common.environment import epoch_seconds
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import DistrustRoot, RenewIntermediate, RotateRoot, UndoRotation
 from caserver.server.state.views.lifecycle import listed_until
+from tests.testkit.builders.vault_configs import VAULT
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.rigs.nodes import DAY, active, leading_node, operator_root
-from tests.unit.server.authority.upkeep.forecast_test import VAULT
-from tests.unit.server.providers.third_provider_test import CONFIG, accepted_by, with_device
+from tests.testkit.rigs.third_provider import CONFIG, accepted_by, with_device
 
 
 async def jump(node, seconds):

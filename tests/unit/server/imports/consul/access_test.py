@@ -9,11 +9,11 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.node import archive
 from caserver.server.state.stored.acl import ServiceIdentity
+from tests.testkit.builders.consul_snapshots import KEYRING, POLICY, ROLE, first_state, taken, taken_from, token
 from tests.testkit.builders.states import restores
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy
 from tests.testkit.programs.consul_tokens import ASKED, KEPT, LEFT_OUT, SNAPSHOT, secret_of, stored_verdicts
 from tests.testkit.rigs.assembled import agent_settings, assembled
-from tests.unit.server.imports.consul.takeover_test import KEYRING, POLICY, ROLE, first_state, taken, taken_from, token
 
 
 def permits(default_policy):

@@ -2,9 +2,6 @@
 
 import gzip
 import hashlib
-import io
-import json
-import tarfile
 import tracemalloc
 from datetime import UTC, datetime
 
@@ -17,83 +14,51 @@ from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.pki.certificates import describe
 from caserver.server.acl.gate import TokenHasher
 from caserver.server.authority.rotation.barred_roots import require_not_barred
-from caserver.server.imports.consul.records import RECORD_MAX, VALUE_MAX, Records
-from caserver.server.imports.consul.takeover import Takeover
-from caserver.server.keys.bundles import TakeoverKeys
+from caserver.server.imports.consul.records import RECORD_MAX, VALUE_MAX
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.token_key import TokenKey
-from caserver.server.node import archive
-from caserver.server.providers.registry import config_formats
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.expiry import kept_until
 from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ServiceIdentity
 from tests.testkit.builders.acl_states import check_derived
 from tests.testkit.builders.company import Company
+from tests.testkit.builders.consul_snapshots import (
+    CA_ROOT,
+    HOUR,
+    KEY,
+    KEYRING,
+    KV,
+    META,
+    NODE,
+    POLICY,
+    REAL,
+    ROLE,
+    SECRET,
+    STATE,
+    TOKEN,
+    first_state,
+    real_records,
+    snapshot,
+    state_bin,
+    taken,
+    taken_from,
+    token,
+)
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.processes.cluster import ROOT, Cluster, run_cli
 from tests.testkit.programs.vault import own_root
 
-REAL = ROOT / "tests/contract/data/consul-snapshot.tgz"
-META, STATE = archive.unpack(io.BytesIO(REAL.read_bytes()))
-KEYRING = Keyring([bytes(32)])
-NODE, KV, CA_ROOT, KEY, CONFIG, TOKEN, POLICY, ROLE = 0, 2, 13, 14, 15, 17, 19, 23
-SECRET, HOUR = "7b3f0c1e-secret", 3600
 OTHER_KEY = (ROOT / "tests/testkit/keys/ec-256.pem").read_text()
 VAULT = {"Address": "https://vault.test", "Token": SECRET, "RootPKIPath": "root", "IntermediatePKIPath": "issuer"}
-
-
-def real_records():
-    unpacker = msgpack.Unpacker(io.BytesIO(STATE), unicode_errors="surrogateescape")
-    unpacker.skip()
-    return [(kind[0], unpacker.unpack()) for kind in iter(lambda: unpacker.read_bytes(1), b"")]
 
 
 def real(kind):
     return next(value for each, value in real_records() if each == kind)
 
 
-def state_bin(*added, **changed):
-    """Return the real state with records before it. ``CONFIG={...}`` changes members of that type; None removes it."""
-    changes = {globals()[name]: members for name, members in changed.items()}
-    kept = [
-        (kind, value | changes.get(kind, {})) for kind, value in real_records() if changes.get(kind, {}) is not None
-    ]
-    values = (bytes([kind]) + msgpack.packb(value, unicode_errors="surrogateescape") for kind, value in (*added, *kept))
-    return msgpack.packb({"LastIndex": 31}) + b"".join(values)
-
-
-def snapshot(state):
-    with tarfile.open(REAL) as tar:
-        meta = json.load(tar.extractfile("meta.json")) | {"Size": len(state)}
-    files = {"meta.json": json.dumps(meta).encode(), "state.bin": state}
-    files["SHA256SUMS"] = "".join(
-        f"{hashlib.sha256(data).hexdigest()}  {name}\n" for name, data in files.items()
-    ).encode()
-    packed = b"".join(archive._tar_file(name, data, 0) for name, data in files.items()) + bytes(1024)
-    return gzip.compress(packed, compresslevel=1)
-
-
-def taken_from(file):
-    records = Records()
-    meta, _ = archive.unpack(io.BytesIO(file), records.load)
-    return Takeover(meta, records, config_formats({}, None))
-
-
-def taken(*added, **changed):
-    return taken_from(snapshot(state_bin(*added, **changed)))
-
-
-def first_state(takeover, keyring=KEYRING, **file):
-    return takeover.state(takeover.configuration(**file), TakeoverKeys(keyring))
-
-
 def go_time(seconds):
     return b"\1" + (seconds + 62_135_596_800).to_bytes(8) + bytes(4) + b"\xff\xff"
-
-
-def token(**members):
-    return TOKEN, {"AccessorID": "added", "SecretID": SECRET, **members}
 
 
 def test_every_server_computes_the_same_state_without_a_secret_in_it():

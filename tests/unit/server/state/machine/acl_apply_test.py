@@ -34,6 +34,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.lifecycle import EXPIRED_KEPT, Expire, due
 from tests.testkit.builders.acl_states import (
+    INITIALIZE,
     MANAGEMENT,
     NOW,
     auth_method,
@@ -45,8 +46,6 @@ from tests.testkit.builders.acl_states import (
 )
 from tests.testkit.builders.states import applied, bootstrapped
 from tests.testkit.seeds import seeded
-
-INITIALIZE = ACLInitialize(NOW, None, MANAGEMENT, None)
 
 
 def with_acls(*commands: ACLCommand) -> CAState:

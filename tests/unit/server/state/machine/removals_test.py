@@ -36,15 +36,9 @@ from caserver.server.state.stored.login import HOST_METHOD, Host
 from caserver.server.state.stored.model import CAState, Removals
 from caserver.server.state.stored.results import Refused
 from caserver.server.state.views.lifecycle import Prune, due, next_due
-from tests.testkit.builders.acl_states import token
-from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, new_root, rotated
-from tests.unit.server.state.machine.acl_apply_test import INITIALIZE
-
-A, B, C = ROOT_IDS[:3]
-
-
-def at_level_2(**options):
-    return applied(initialized(**options), RaiseLevel(NOW, 2))
+from tests.testkit.builders.acl_states import INITIALIZE, token
+from tests.testkit.builders.removal_states import A, B, C, at_level_2, at_level_3
+from tests.testkit.builders.states import DAY, NOW, applied, initialized, new_root, rotated
 
 
 def test_a_forgotten_root_does_not_return_and_an_operators_key_is_not_forgotten():
@@ -103,10 +97,6 @@ def test_a_new_cluster_keeps_the_used_join_tokens_of_its_snapshot():
 
 def joining(name, key=b"key", services=("web",)):
     return SetHost(f"join {name}", NOW, Host(name, "", services, key, NOW, None), b"", 0)
-
-
-def at_level_3():
-    return applied(at_level_2(), RaiseLevel(NOW, 3))
 
 
 def test_the_key_of_a_deleted_host_stays_away_through_restores():

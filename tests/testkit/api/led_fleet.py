@@ -3,8 +3,8 @@
 from contextlib import asynccontextmanager
 from urllib.parse import urlencode
 
-from tests.contract.acl_world import get, guarded, put
-from tests.contract.revoking import Fleet, read
+from tests.testkit.api.acl_world import get, guarded, put
+from tests.testkit.api.revoking import Fleet, read
 
 QUIET = 60  # seconds after which the presence of every holder is known
 

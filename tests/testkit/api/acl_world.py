@@ -12,7 +12,7 @@ from caserver.common.text.fields import Secret
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.state.machine.codec import encode_command, encode_state
-from tests.contract.world import KEYRING, Response, World, running
+from tests.testkit.api.world import KEYRING, Response, World, running
 
 MASTER = "11111111-0000-0000-0000-000000000001"  # the management token of the recordings
 ON = ACLSettings(enabled=True, default_allow=False, initial_management=Secret(MASTER))

@@ -2,12 +2,13 @@
 
 import json
 
-from tests.contract.acl_world import MASTER, get, put
-from tests.contract.revoking import new_key, read
-from tests.features.backups.api_test import unchunked
-from tests.features.hosts.api_test import JOIN, proof
-from tests.features.logins.api_test import METHOD, RULE, fresh, post
+from tests.testkit.api.acl_world import MASTER, get, put
+from tests.testkit.api.backups import unchunked
+from tests.testkit.api.hosts import JOIN, proof
+from tests.testkit.api.logging_in import METHOD, RULE, fresh, post
+from tests.testkit.api.revoking import new_key, read
 from tests.testkit.builders import jwts
+from tests.testkit.builders.cloud_jwts import signed
 from tests.testkit.doubles.fakes import settle
 
 HEADERS = {"X-Consul-Token": MASTER}
@@ -81,3 +82,7 @@ async def restore(world, backup):
 
 async def restore_plan(world, backup):
     return json.loads((await world.fetch("PUT", "/v1/snapshot/plan", HEADERS, backup)).text)
+
+
+async def attempt(world, claims, send=join):
+    return await send(world, signed(claims, world.clock.now().timestamp()))

@@ -4,10 +4,14 @@ import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from datetime import timedelta
 from hashlib import sha256
 from ssl import PEM_cert_to_DER_cert
 from urllib.parse import urlsplit
 
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from caserver.errors import CaserverError
@@ -18,11 +22,12 @@ from caserver.server.api.handlers.federation import get_offer
 from caserver.server.authority.federation.endpoints import OFFER_EVERY
 from caserver.server.keys.keyring import Keyring
 from caserver.server.state.machine.federation_apply import partners_of
-from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.revoking import Fleet, read
-from tests.contract.world import START
-from tests.features.backups.api_test import unchunked
+from tests.testkit.api.acl_world import MASTER, get, guarded, put
+from tests.testkit.api.backups import unchunked
+from tests.testkit.api.revoking import Fleet, read
+from tests.testkit.api.world import START
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.keys import key_pem, private_key
 
 PARTNERS = "/v1/connect/ca/partners"
 ROUND_TRIP = 2 * OFFER_EVERY + 1  # seconds until a partner has a change, and has confirmed it
@@ -140,3 +145,17 @@ async def offer(side, query):
 async def internet():
     async with AsyncExitStack() as stack:
         yield Internet(stack)
+
+
+def company_root(now, uri):
+    key, name = private_key("ec-256"), x509.Name.from_rfc4514_string("CN=Company")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 7, now - timedelta(1), now + timedelta(3650))
+    for value, is_critical in (
+        (x509.BasicConstraints(True, None), True),
+        (x509.KeyUsage(True, False, False, False, False, True, True, False, False), True),
+        (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
+        (x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), False),
+    ):
+        builder = builder.add_extension(value, is_critical)
+    pem = builder.sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
+    return {"PrivateKey": key_pem("ec-256"), "RootCert": pem, "AllowRootCertWithoutURI": True}

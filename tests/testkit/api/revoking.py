@@ -19,9 +19,9 @@ from caserver.pki.spiffe import ServiceID
 from caserver.server.acl.permissions import Caller
 from caserver.server.holders.identity import holder_of
 from caserver.server.state.views.links import offered
-from tests.contract.acl_world import MASTER, get, guarded, put
-from tests.contract.world import World
-from tests.features.hosts.api_test import join, made, proof
+from tests.testkit.api.acl_world import MASTER, get, guarded, put
+from tests.testkit.api.hosts import KEY, join, made, proof
+from tests.testkit.api.world import World
 from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain
@@ -263,3 +263,9 @@ async def fleet_of(**options):
     async with guarded(**options) as world:
         await world.node.receipts.census(world.log.state, always=True)  # no task of this server has noticed its start
         yield Fleet(world)
+
+
+async def joined(world, name, key=KEY):
+    """Return the ID of a new host, and its token."""
+    host = await made(world, "web", HostName=name)
+    return host["ID"], read(await join(world, proof(world, key), host["JoinToken"]))

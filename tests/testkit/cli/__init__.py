@@ -1,0 +1,1 @@
+"""Commands that run in the process of the test, and the servers and machines that they meet."""

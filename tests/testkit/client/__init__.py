@@ -1,0 +1,1 @@
+"""Parts of the client library in the process of the test."""

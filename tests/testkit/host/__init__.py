@@ -1,0 +1,1 @@
+"""The workload agent and its parts in the process of the test."""
