@@ -57,9 +57,9 @@ def _family(
 
 ROWS = (
     # Set up and run
-    *_kept("setup.init", "init", needs=System.UNIX),
-    *_kept("setup.install", "install", needs=System.LINUX),
-    *_kept("setup.uninstall", "uninstall", needs=System.LINUX),
+    *_kept("setup.commands", "init", needs=System.UNIX),
+    *_kept("setup.commands", "install", needs=System.LINUX),
+    *_kept("setup.commands", "uninstall", needs=System.LINUX),
     Row("server", "agent", "programs.agent", needs=System.LINUX),
     *_kept("programs.agent", "validate", needs=System.UNIX),
     *_kept("programs.agent", "keygen", "reload", "version"),
@@ -73,7 +73,7 @@ ROWS = (
     Row("ui", "", "page.ui", needs=System.UNIX),
     Row("forecast", "connect ca forecast", "ca.forecast"),
     Row("review", "operator review", "access.review"),
-    *_kept("storage.audit", "audit verify", needs=System.UNIX),
+    *_kept("storage.commands", "audit verify", needs=System.UNIX),
     # Leaves and JWT-SVIDs
     Row("cert", "connect ca leaf", "ca.connect_ca"),
     Row("sign", "connect ca sign", "ca.connect_ca"),
@@ -127,14 +127,14 @@ ROWS = (
     Row("cluster limits", "operator autopilot get-config", "cluster.operator", is_listing=True),
     Row("cluster https-ca", "operator keyring https-ca", "cluster.operator"),
     Row("secret", "operator keyring status", "cluster.operator", is_listing=True),
-    *_family("secret", "operator keyring", "secret.secret_change", "change", needs=System.UNIX),
-    *_family("secret", "operator keyring", "secret.secret_change", "set", needs=System.LINUX),
-    Row("secret import", "", "secret.secret_import", needs=System.UNIX),
-    Row("secret seal", "", "secret.secret_seal", needs=System.UNIX),
-    Row("secret unseal", "", "secret.secret_seal", needs=System.UNIX),
+    *_family("secret", "operator keyring", "secret.commands", "change", needs=System.UNIX),
+    *_family("secret", "operator keyring", "secret.commands", "set", needs=System.LINUX),
+    Row("secret import", "", "secret.commands", needs=System.UNIX),
+    Row("secret seal", "", "secret.commands", needs=System.UNIX),
+    Row("secret unseal", "", "secret.commands", needs=System.UNIX),
     *_family("upgrade", "operator upgrade", "cluster.upgrade", "status finish"),
-    *_family("recover", "operator recover", "storage.recover", "export import", needs=System.LINUX),
-    Row("migrate", "operator migrate", "storage.migrate", needs=System.LINUX),
+    *_family("recover", "operator recover", "storage.commands", "export import", needs=System.LINUX),
+    Row("migrate", "operator migrate", "storage.commands", needs=System.LINUX),
     *_kept("cluster.nodes", "members", "info"),
 )
 # Released spelling -> name, for the commands that have both.

@@ -1,6 +1,8 @@
 """The names and templates of the files that ``init`` writes."""
 
 ENV = "admin.env"
+NEXT = "next.secret"
+FORMER = "former.secrets"
 CA = "https-ca.pem"
 TOKEN = "management.token"  # noqa: S105 - the name of a file
 

@@ -8,22 +8,22 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from caserver.cli.calls.api import API
 from caserver.cli.files import places
+from caserver.cli.files.init_texts import FORMER, NEXT
 from caserver.cli.frame.flags import CommandFailed
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import read_text
 from caserver.errors import Corrupt
+from caserver.server.config.seal_settings import sealing_in
+from caserver.server.keys.sealed_secret.lines import key_id
+from caserver.server.keys.sealed_secret.opener import Opener
+from caserver.server.keys.sealed_secret.sealing import Sealing, opened, sealed
 
-if TYPE_CHECKING:
-    from caserver.cli.calls.api import API
-    from caserver.server.keys.sealed_secret.opener import Opener
-    from caserver.server.keys.sealed_secret.sealing import Sealing
-
-NEXT, FORMER = "next.secret", "former.secrets"  # in the folder of `init`
 NEW_COPY = "Copy the folder to a new directory in your safe place."
 
 
@@ -60,8 +60,6 @@ def text_of(lines: Iterable[Secret]) -> str:
 
 def key_ids(lines: Iterable[Secret], source: object) -> list[str]:
     """Return the ID of each secret, without running a command; CommandFailed."""
-    from caserver.server.keys.sealed_secret.lines import key_id  # noqa: PLC0415 - loads the certificate library
-
     with _naming(source):
         return [key_id(each) for each in lines]
 
@@ -82,8 +80,6 @@ def unopened(line: Secret, source: object) -> str:
 
 def new_opener() -> Opener:
     """Return an opener, which says of each line whether it opens, is dead, or cannot be checked."""
-    from caserver.server.keys.sealed_secret.opener import Opener  # noqa: PLC0415 - as above
-
     return Opener(SystemEntropy())
 
 
@@ -95,16 +91,12 @@ def import_remedy(directory: Path) -> str:
 
 def to_plain(lines: Iterable[Secret], sealing: Sealing | None, source: object) -> tuple[Secret, ...]:
     """Return the secrets in stored lines; CommandFailed."""
-    from caserver.server.keys.sealed_secret.sealing import opened  # noqa: PLC0415 - as above
-
     with _naming(source):
         return opened(lines, sealing)
 
 
 def to_stored(lines: Iterable[Secret], sealing: Sealing | None, source: object) -> tuple[Secret, ...]:
     """Return the lines for a file. With commands, none of them is plain; CommandFailed."""
-    from caserver.server.keys.sealed_secret.sealing import sealed  # noqa: PLC0415 - as above
-
     with _naming(source):
         return sealed(lines, sealing)
 
@@ -171,8 +163,6 @@ class Folder:
     @classmethod
     def at(cls, directory: Path) -> Folder:
         """Find the files, and read the commands beside them; CommandFailed or InvalidConfig."""
-        from caserver.server.config.seal_settings import sealing_in  # noqa: PLC0415 - as above
-
         servers = [
             SecretFile(each, sealing_in(settings) if (settings := each.with_name("agent.hcl")).exists() else None)
             for each in sorted(directory.glob("*/cluster_secret"))

@@ -7,18 +7,18 @@ has the old secret, so it only says when to go on. Every round can be repeated, 
 from __future__ import annotations
 
 import shlex
+import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from caserver.cli.calls.api import API, api_flags
+from caserver.cli.calls.api import API
 from caserver.cli.cluster.operator import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.files import places
+from caserver.cli.files.init_texts import FORMER, NEXT
 from caserver.cli.files.secret_files import (
-    FORMER,
-    NEXT,
     Folder,
     SecretFile,
     import_remedy,
@@ -28,24 +28,25 @@ from caserver.cli.files.secret_files import (
     unopened,
     with_former,
 )
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.frame.style import is_released
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.printers import progress
-from caserver.cli.printers.output import complain, format_flag
+from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
 from caserver.cli.printers.streams import flush
-from caserver.cli.programs.agent import SOURCES, load
+from caserver.cli.programs.server_config import load
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import opening_fault, require_started
 from caserver.client import ConnectionFailed, UnexpectedResponse
+from caserver.client.servers import is_outage
 from caserver.common.environment import SystemEntropy
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
-
-if TYPE_CHECKING:
-    from caserver.server.keys.keyring import Keyring
+from caserver.server.daemon.secret_change import read_history
+from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret
 
 _POLL = 0.2  # seconds
 _SLOW_POLL = 2.0  # seconds, while the answer lists many hosts
@@ -64,8 +65,6 @@ def after_round(lines: Sequence[str], secret: str, number: int) -> list[str]:
 
 
 def _keyring(lines: Sequence[str], source: object) -> Keyring:
-    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
-
     try:
         return Keyring([decode_secret(each) for each in lines])
     except ValueError as exc:
@@ -75,9 +74,8 @@ def _keyring(lines: Sequence[str], source: object) -> Keyring:
 # On one server
 
 
-def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.server.daemon.secret_change import read_history  # noqa: PLC0415 - loads the certificate library
-
+def set_secret(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Do one round on this server, with the secret from standard input."""
     if parsed.text("round") not in ("1", "2", "3"):
         raise UsageError("give -round=1, -round=2 or -round=3")
     number = int(parsed.text("round"))
@@ -205,8 +203,6 @@ class _Change:
 
     def _begin(self, *, is_continued: bool) -> None:
         """Check the arguments against the cluster, and make the secret unless an earlier run has."""
-        from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415 - loads the certificate library
-
         status = self._status()
         nodes, self._methods = status["Nodes"], status.get("MachineMethods", ())
         if len(nodes) != len(self._parsed.arguments):
@@ -250,8 +246,6 @@ class _Change:
 
     def _note(self, number: int) -> None:
         """Bring the folder to the end of a round, and trust its CAs of HTTPS from now on."""
-        from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
-
         found = [(file, file.read()) for file in self._files.servers]
         every = list(dict.fromkeys(line for _, lines in found for line in lines))
         if number == len(_ROUNDS):
@@ -268,8 +262,6 @@ class _Change:
         self._api = API(self._parsed, self._environ, cas_of=lambda _: pems)
 
     def _send(self, number: int) -> None:
-        import subprocess  # noqa: PLC0415 - every command loads this module
-
         narrate(self._parsed, f"Round {number} of {len(_ROUNDS)}: {_ROUNDS[number - 1]}")
         remote = ["sudo"] * self._parsed.switch("sudo") + ["caserver", "operator", "keyring", "set"]
         for destination in self._parsed.arguments:
@@ -297,8 +289,6 @@ class _Change:
             return self._poll(event, has_happened)
 
     def _poll(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
-        from caserver.client.servers import is_outage  # noqa: PLC0415 - loads the certificate library
-
         began, is_told = monotonic(), False
         while True:
             keyring, problem = {}, ""
@@ -336,7 +326,8 @@ def _obstacle(keyring: Any) -> str:
     )
 
 
-def _change(parsed: Parsed, environ: Mapping[str, str]) -> None:
+def change(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Take all servers and the folder through the three rounds."""
     destinations = parsed.arguments
     if not (parsed.text("dir") and destinations and all(destinations)) or len({*destinations}) < len(destinations):
         raise UsageError("give -dir, and the SSH destination of each server once, such as root@10.0.0.1")
@@ -344,61 +335,3 @@ def _change(parsed: Parsed, environ: Mapping[str, str]) -> None:
         _Change(parsed, environ).run()
     except OSError as exc:
         raise CommandFailed(f"Cannot change the secret: {exc}; correct that. {_AGAIN}") from exc
-
-
-COMMANDS = (
-    Command(
-        words="secret change",
-        usage="-dir=DIR [options] SSH_DESTINATION...",
-        arguments=Kind.TEXT,
-        description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
-        "rounds with `caserver secret set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
-        "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
-        "Name only machines that you trust: each gets the new secret.",
-        example="caserver secret change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
-        flags=api_flags(
-            Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
-            Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
-            Flag(
-                "force",
-                "Do not wait for hosts and partners. A host or partner that is offline then needs a new join string or partner "
-                "string. No machine can join with a JWT until it has a new machine string.",
-                takes=Takes.NOTHING,
-            ),
-            Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
-            Flag(
-                "timeout",
-                "How long to wait for each step. The default is 2m.",
-                placeholder="duration",
-                kind=Kind.DURATION,
-            ),
-            format_flag("text", "json"),
-        ),
-        run=_change,
-    ),
-    Command(
-        words="secret set",
-        usage="-round=N [options] < FILE",
-        description="Take one round of a change of the secret on an installed server, as root. Standard input has the new "
-        f"secret. The command edits {places.SECRET}, and reloads the server. If the server refuses the secret, the command restores the file.",
-        example="caserver secret set -round=1 < new.secret",
-        flags=options(
-            Flag(
-                "round",
-                "1 adds the secret, 2 makes it the first, 3 drops all others.",
-                placeholder="number",
-                kind=Kind.NUMBER,
-            ),
-            Flag("beside", "Refuse a server that lacks the key with this ID.", placeholder="key", kind=Kind.WORD),
-            Flag(
-                "timeout",
-                "How long to wait for the reload. The default is 15s, and more for a sealed secret.",
-                placeholder="duration",
-                kind=Kind.DURATION,
-            ),
-            *SOURCES[:2],
-            format_flag("text", "json"),
-        ),
-        run=_set,
-    ),
-)

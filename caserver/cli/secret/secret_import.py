@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from caserver.cli.calls.api import API, api_flags
+from caserver.cli.calls.api import API
 from caserver.cli.files import places
 from caserver.cli.files.secret_files import (
     NEW_COPY,
@@ -21,8 +21,8 @@ from caserver.cli.files.secret_files import (
     to_stored,
     with_former,
 )
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
-from caserver.cli.printers.output import complain, format_flag
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
@@ -63,7 +63,8 @@ class _Secrets:
         return [key for key in dict.fromkeys(map(id_of, self.unopened)) if key not in self.plain]
 
 
-def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
+def import_secrets(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Bring the secrets of a file into the folder of ``init``."""
     if not parsed.text("dir") or len(parsed.arguments) != 1:
         raise UsageError("give -dir with the folder of `caserver init`, and one FILE, or - for standard input")
     try:
@@ -103,22 +104,3 @@ def _store(folder: Folder, secrets: _Secrets, held: Sequence[str]) -> None:
         complain(f"Warning: moved damaged lines to {kept.path}; delete that file unless an older backup needs them")
     for file, content in contents:
         file.replace(content)
-
-
-COMMANDS = (
-    Command(
-        words="secret import",
-        usage="-dir=DIR [options] FILE",
-        arguments=Kind.READ,
-        description="Repair a folder whose secret is outdated or does not open. FILE has plain or sealed secrets, from a "
-        "server or from a copy of the folder; - is standard input. The folders of the servers get the secret that the "
-        "cluster uses, sealed with their own commands. All other secrets stay in former.secrets.",
-        example="caserver secret import -dir=cluster /media/safe/cluster-2027-01-31/former.secrets\n"
-        f"      $ ssh root@10.0.0.1 cat {places.SECRET} | caserver secret import -dir=cluster -",
-        flags=api_flags(
-            Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
-            format_flag("text", "json"),
-        ),
-        run=_import,
-    ),
-)

@@ -11,12 +11,12 @@ import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from caserver.cli.files import places
-from caserver.cli.files.seal_flags import command_in
+from caserver.cli.files.seal_commands import command_in
 from caserver.cli.files.secret_files import (
     NEW_COPY,
     Folder,
@@ -28,19 +28,22 @@ from caserver.cli.files.secret_files import (
     to_stored,
     unopened,
 )
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.frame.waiting import monotonic, pause
-from caserver.cli.printers.output import complain, format_flag
+from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
-from caserver.cli.programs.agent import SOURCES, load
+from caserver.cli.programs.server_config import load
+from caserver.cli.secret.seal_rescue import from_memory
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import POLL, opening_fault, require_started
 from caserver.commands import System
+from caserver.common.settings.sources import gather
 from caserver.common.systems import require
 from caserver.common.text.fields import Secret
-
-if TYPE_CHECKING:
-    from caserver.server.keys.sealed_secret.sealing import Sealing
+from caserver.server.config.known_keys import KEYS
+from caserver.server.keys.sealed_secret.lines import is_sealed
+from caserver.server.keys.sealed_secret.rescue import withdraw
+from caserver.server.keys.sealed_secret.sealing import Sealing
 
 _FILE = "CASERVER_CLUSTER_SECRET_FILE"
 _RELOAD_SECONDS = 10.0  # beyond the time of the commands
@@ -54,7 +57,8 @@ _NO_COMMANDS = (
 )
 
 
-def _convert(parsed: Parsed, environ: Mapping[str, str], *, seals: bool) -> None:
+def convert(parsed: Parsed, environ: Mapping[str, str], *, seals: bool) -> None:
+    """Seal or unseal the secrets of a server, or those of a folder."""
     if "dir" in parsed.given and (not parsed.text("dir") or parsed.texts("config-file")):
         raise UsageError("give either -dir with the folder of `caserver init`, or the settings of one server")
     if "out" in parsed.given:
@@ -133,9 +137,6 @@ def _copied_lines(folder: Folder, file: SecretFile) -> Sequence[Secret]:
 
 
 def _of_server(parsed: Parsed, environ: Mapping[str, str]) -> SecretFile:
-    from caserver.common.settings.sources import gather  # noqa: PLC0415 - few commands need it
-    from caserver.server.config.known_keys import KEYS  # noqa: PLC0415
-
     given = parsed.texts("config-file")
     named = gather(given, flags={}, environ=environ, keys=KEYS).values
     if named.get("cluster_secret"):
@@ -181,8 +182,6 @@ class _Sealer:
             raise CommandFailed(f"{exc}\n{_SAME_KEY}") from exc
 
     def _secret(self, line: Secret, file: SecretFile, sealing: Sealing) -> Secret:
-        from msgspec.structs import replace  # noqa: PLC0415 - few commands need it
-
         result = self._opener.open(line, sealing)
         if isinstance(result, Secret):
             return result
@@ -200,8 +199,6 @@ class _Sealer:
         raise CommandFailed(f"{problem}\nThe secret has the ID {id_of(line)}. {_OTHER_KEY}. Or {remedy}")
 
     def _in_memory(self, file: SecretFile, sealing: Sealing) -> Mapping[str, Secret]:
-        from caserver.cli.secret.seal_rescue import from_memory  # noqa: PLC0415 - loads the certificate library
-
         if sealing.data_dir is None or not sealing.data_dir.is_dir():
             return {}
         keys = key_ids(file.lines(), file.path)
@@ -210,8 +207,6 @@ class _Sealer:
 
 
 def _end_rescue(file: SecretFile) -> None:
-    from caserver.server.keys.sealed_secret.rescue import withdraw  # noqa: PLC0415 - loads the certificate library
-
     if file.sealing and file.sealing.data_dir:
         with suppress(OSError):  # the file of the secret is complete
             withdraw(file.sealing.data_dir)
@@ -252,8 +247,6 @@ def _opening_fault(lines: Sequence[Secret], sealing: Sealing) -> str:
 def _report(
     parsed: Parsed, files: Sequence[SecretFile], before: Sequence[Sequence[Secret]], *, seals: bool, reloads: bool
 ) -> None:
-    from caserver.server.keys.sealed_secret.lines import is_sealed  # noqa: PLC0415 - loads the certificate library
-
     names = ", ".join(str(each.path) for each in files)
     if seals:
         narrate(parsed, f"Sealed {names}." + " The server has opened it." * reloads)
@@ -273,49 +266,3 @@ def _report(
         narrate(parsed, "Now remove cluster_secret_seal from the settings." + " Then reload the server." * reloads)
     if parsed.switch("no-reload") and not parsed.text("dir"):
         narrate(parsed, "If the server runs, reload it, and run `caserver doctor` before you restart it.")
-
-
-_FLAGS = (
-    Flag("dir", "Folder that `caserver init` wrote, in place of a server.", placeholder="path", kind=Kind.WRITE),
-    *SOURCES[:2],
-    Flag("no-reload", "Only change the file: the server is stopped, or is not the unit caserver.", takes=Takes.NOTHING),
-    format_flag("text", "json"),
-)
-COMMANDS = (
-    Command(
-        words="secret seal",
-        usage="[options]",
-        description="Store the cluster secret sealed by a key service. Run it as root on a server that has the setting "
-        f"cluster_secret_seal. The command checks that the result opens, replaces {places.SECRET}, and reloads the server. If "
-        "the server cannot open it, the command restores the file. A secret that is sealed already is sealed anew. "
-        "If it no longer opens, because the key has changed or is gone, the running server seals the secret in its memory.",
-        example="caserver secret seal\n      $ caserver secret seal -dir=cluster",
-        flags=options(
-            *_FLAGS,
-            Flag(
-                _OLD,
-                "Command that opens a secret with the former key, for a move to another key.",
-                placeholder="command",
-                kind=Kind.COMMAND,
-            ),
-        ),
-        run=partial(_convert, seals=True),
-    ),
-    Command(
-        words="secret unseal",
-        usage="[options]",
-        description=f"Store the plain cluster secret again. Run it as root: it replaces {places.SECRET}, and reloads "
-        "the server. Anybody who gets that disk then has the keys of the CA. Afterwards, remove the setting cluster_secret_seal.",
-        example="caserver secret unseal\n      $ caserver secret unseal -dir=cluster -out=/media/safe/cluster-2027-01-31",
-        flags=options(
-            *_FLAGS,
-            Flag(
-                "out",
-                "New directory for a plain copy of the folder in -dir, which stays sealed.",
-                placeholder="path",
-                kind=Kind.WRITE,
-            ),
-        ),
-        run=partial(_convert, seals=False),
-    ),
-)

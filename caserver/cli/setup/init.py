@@ -10,92 +10,45 @@ import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from caserver.cli.files.init_texts import AGENT, CA, CONNECT, ENV, FOLLOW, JOIN, TOKEN
-from caserver.cli.files.seal_flags import SEAL_FLAGS, sealing_of, settings_text
+from caserver.cli.files.seal_commands import sealing_of, settings_text
+from caserver.cli.files.seal_flags import SEAL_FLAGS
 from caserver.cli.files.secret_files import import_remedy, key_ids, new_opener, text_of, to_stored
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain, listed_faults, warn_of_even_servers
-from caserver.cli.printers.results import HERE, SETUP_FORMAT, narrate, next_command
+from caserver.cli.printers.results import HERE, narrate, next_command
 from caserver.cli.printers.streams import OutputFailed
-from caserver.cli.programs.agent import SOURCES, load
+from caserver.cli.programs.server_config import load
+from caserver.cli.setup.flags import (
+    CLUSTER_FLAGS,
+    FORMER_FLAG,
+    NEW_CA_FLAGS,
+    RESTORE_FLAG,
+    SECRET_FLAG,
+)
 from caserver.cli.setup.init_kubernetes import MANIFEST, manifest
 from caserver.cli.setup.init_report import conclude_files, report_servers
-from caserver.cli.setup.init_restore import (
-    FORMER_FLAG,
-    SECRET_FLAG,
-    UNWRITTEN,
-    Origin,
-    keyring_of,
-    lost_cluster,
-    restored_files,
-)
+from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_cluster, restored_files
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 from caserver.errors import InvalidConfig
+from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of
+from caserver.pki.spiffe import choice_problem, cluster_id_from
 from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.servers import Peer
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
+from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret
+from caserver.server.keys.sealed_secret.sealing import Sealing
 
-if TYPE_CHECKING:
-    from caserver.server.config.agent_config import AgentConfig
-    from caserver.server.config.servers import Peer
-    from caserver.server.keys.sealed_secret.sealing import Sealing
-
-_SETTINGS = (
-    Flag(
-        "datacenter",
-        "Name of the datacenter, a part of every SPIFFE ID. The default is dc1.",
-        key="datacenter",
-        kind=Kind.WORD,
-    ),
-    Flag(
-        "name",
-        "Further name for HTTPS, such as that of a load balancer.",
-        takes=Takes.VALUES,
-        key="tls.names",
-        kind=Kind.HOST,
-    ),
-    Flag(
-        "https-port", "Port of the API. The default is 8501.", placeholder="port", key="ports.https", kind=Kind.NUMBER
-    ),
-    Flag(
-        "http-port",
-        "Port of the API on loopback. The default is 8500.",
-        placeholder="port",
-        key="ports.http",
-        kind=Kind.NUMBER,
-    ),
-    Flag(
-        "server-port", "Port for Raft. The default is 8300.", placeholder="port", key="ports.server", kind=Kind.NUMBER
-    ),
-    Flag(
-        "forward-port",
-        "Port for forwarded requests. The default is 8303.",
-        placeholder="port",
-        key="ports.forward",
-        kind=Kind.NUMBER,
-    ),
-)
-_NEW_CA = (
-    Flag(
-        "domain",
-        "Give each leaf SERVICE.NAME as its DNS name and common name, which ordinary clients and databases check.",
-        placeholder="name",
-        kind=Kind.HOST,
-    ),
-    Flag(
-        "trust-domain",
-        "Name of the CA in every SPIFFE ID, such as example.org. It cannot change later. The default is UUID.consul.",
-        placeholder="name",
-        kind=Kind.WORD,  # as exact as the setting, because the name is for ever
-    ),
-)
-_RESTORE = Flag("restore", "Backup from which the servers begin.", placeholder="path", kind=Kind.READ)
 # Leaves per second. With the default of 50, a revocation of 10,000 hosts takes four minutes; with more, it overloads small servers.
 _SIGNING_LIMIT = 300
 
@@ -130,9 +83,6 @@ def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
 
 def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, object]:
     """Return the settings of the new CA, and add the faults of their flags."""
-    from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of  # noqa: PLC0415 - as below
-    from caserver.pki.spiffe import choice_problem  # noqa: PLC0415
-
     settings: dict[str, object] = {"csr_max_per_second": _SIGNING_LIMIT}
     if given := parsed.text("domain"):
         domain = domain_of(template_of(given.removesuffix(".").lower()))
@@ -151,10 +101,6 @@ def _ca_config(parsed: Parsed, faults: list[str]) -> dict[str, object]:
 
 def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | None) -> AgentConfig:
     """Return the settings that all servers share; CommandFailed with every fault. ``defaults`` name the secret."""
-    from msgspec.structs import replace  # noqa: PLC0415
-
-    from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415 - loads the certificate library
-
     faults: list[str] = []
     servers = _servers(parsed.arguments, faults)
     # An address with a fault gets a substitute, so that the fault is reported once and the name is still checked.
@@ -162,7 +108,9 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | 
         name: {"address": each if is_host(each) and each not in [*servers.values()][:place] else f"server{place}"}
         for place, (name, each) in enumerate(servers.items())
     }
-    flags: dict[str, object] = {each.key: parsed.given[each.name] for each in _SETTINGS if each.name in parsed.given}
+    flags: dict[str, object] = {
+        each.key: parsed.given[each.name] for each in CLUSTER_FLAGS if each.name in parsed.given
+    }
     faults += [f"-{name}: no value; give one, or remove the flag" for name, each in parsed.given.items() if each == ""]
     faults += [f"{key}: -1 is not a port; give a port number" for key, each in flags.items() if each == "-1"]
     flags |= {f"connect.ca_config.{key}": value for key, value in _ca_config(parsed, faults).items()}
@@ -179,7 +127,7 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | 
         text = re.sub(
             r"(?m)^.*the secret is sealed.*$", "-secret-file: it is sealed; give -seal-with and -open-with", text
         )
-        for each in (*_SETTINGS, SECRET_FLAG):
+        for each in (*CLUSTER_FLAGS, SECRET_FLAG):
             text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
         raise CommandFailed(listed_faults("Nothing was written:", InvalidConfig(text)))
     return replace(config, sealing=sealing)
@@ -234,8 +182,6 @@ def _folders(config: AgentConfig, *, token: str = "", others: Sequence[Peer] = (
 
 def _files(config: AgentConfig, out: Path, token: str) -> dict[str, str]:
     """Return the texts of all files of a new cluster, by their paths in ``out``."""
-    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - as above
-
     files = _folders(config, token=token)
     urls = [f"https://{each}" for each in config.https_servers()]
     variables = {"HTTP_ADDR": urls[0], "CACERT": out / CA, "HTTP_TOKEN_FILE": out / TOKEN}
@@ -308,8 +254,6 @@ def _require_opening(config: AgentConfig, source: str, remedy: str) -> None:
 
 def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path) -> None:
     """Write the folders of the servers in ``new``, with the settings of their cluster."""
-    from msgspec.structs import replace  # noqa: PLC0415
-
     if taken := [name for name in new.peers if os.path.lexists(out / name)]:
         raise CommandFailed(f"{out / taken[0]} exists, and init never overwrites; choose another name, or move it away")
     source, present = _present(parsed, environ, out)
@@ -347,10 +291,10 @@ def _require_usage(parsed: Parsed) -> None:
     sources = bool(parsed.texts("config-file")) + (SECRET_FLAG.name in parsed.given)
     if not parsed.text("out") or not parsed.arguments:
         raise UsageError("give -out=DIR and at least one server, such as ca1=10.0.0.1")
-    of_cluster = (*_SETTINGS, *SEAL_FLAGS, _RESTORE, SECRET_FLAG)
+    of_cluster = (*CLUSTER_FLAGS, *SEAL_FLAGS, RESTORE_FLAG, SECRET_FLAG)
     if adds and (given := [each.name for each in of_cluster if each.name in parsed.given]):
         raise UsageError(f"-add takes the settings of the cluster; remove -{given[0]}")
-    if (adds or restores) and (given := [each.name for each in _NEW_CA if each.name in parsed.given]):
+    if (adds or restores) and (given := [each.name for each in NEW_CA_FLAGS if each.name in parsed.given]):
         source = "-add keeps the CA of the cluster" if adds else "-restore takes the CA from the backup"
         raise UsageError(f"{source}; remove -{given[0]}. `caserver help providers` says which settings can change")
     if sources and not (adds or restores):
@@ -374,10 +318,6 @@ def _unwritable(out: Path, exc: OSError) -> CommandFailed:
 
 def _for_kubernetes(parsed: Parsed) -> None:
     """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
-    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
-    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415
-    from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret  # noqa: PLC0415
-
     flags = [f"-{name}" for name in parsed.given if name not in ("out", "kubernetes", "format")]
     if others := [*flags, *parsed.arguments]:
         raise UsageError(
@@ -403,10 +343,8 @@ def _for_kubernetes(parsed: Parsed) -> None:
     conclude_files(parsed, out, written, Manifest=str(whole / MANIFEST), Next=[next_command(HERE, create)])
 
 
-def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.pki.spiffe import cluster_id_from  # noqa: PLC0415
-    from caserver.server.keys.keyring import generate_secret  # noqa: PLC0415
-
+def run(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Write the files that the flags ask for."""
     if parsed.switch("kubernetes"):
         _for_kubernetes(parsed)
         return
@@ -439,56 +377,3 @@ def _init(parsed: Parsed, environ: Mapping[str, str]) -> None:
     narrate(parsed, f"Wrote {out}. It holds the {secret} and the management token: keep it safe.\n{beginning}")
     joining = [] if restores else ["caserver invite -service=web -out=web.join"]
     report_servers(parsed, config, written, ["caserver doctor", *joining], **facts)
-
-
-COMMANDS = (
-    Command(
-        words="init",
-        usage="[-add | -restore=FILE] -out=DIR [options] NAME=ADDRESS...",
-        arguments=Kind.TEXT,
-        description="Write the files of a new cluster. HTTPS, ACLs, the audit trail and backups are on.\n\n"
-        "Name one, three or five servers, each with the IP address or DNS name that the others connect to. With a DNS "
-        "name, a server listens on IPv4 and IPv6. To try it on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3.\n\n"
-        "DIR/NAME is the folder of a server: install it with `caserver install`, or run it in place with `caserver server "
-        f"-config-file=DIR/NAME/agent.hcl`. DIR/{ENV} points your commands to the servers, {CA} and {TOKEN}.\n\n"
-        "With -seal-with and -open-with, the folders get only the sealed secret. The commands run here, and later on each "
-        "server. -add and -restore take them from the folders.\n\n"
-        "With -add, write the folders of further servers for a running cluster. Secret, datacenter, ports, names and peer "
-        "blocks come from the folders in DIR. If these are lost or outdated, give the configuration of a running server. "
-        "The file of a single first server gets the new blocks, too, so that it never starts alone again.\n\n"
-        "With -restore, write a cluster that continues a lost one from its backup. Names, number and addresses of the "
-        "servers may be new. Secret, datacenter, ports and names come from the folder of a lost server in -config-dir. If "
-        "you have only the secret, give -secret-file and the options of the first init.\n\n"
-        f"With -kubernetes, name no servers. DIR then gets only the secrets, and {MANIFEST} with their Namespace and "
-        "Secrets for `kubectl create -f`.",
-        example="caserver init -out=cluster -domain=mesh.internal ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.8\n"
-        "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1\n"
-        "      $ caserver init -kubernetes -out=secrets",
-        flags=(
-            *options(
-                Flag(
-                    "out",
-                    "Directory for the files; new or empty, except with -add.",
-                    placeholder="path",
-                    kind=Kind.WRITE,
-                ),
-                *_NEW_CA,
-                *_SETTINGS,
-                *SEAL_FLAGS,
-                Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),
-                SETUP_FORMAT,
-            ),
-            (
-                "For further servers, or a lost cluster",
-                (
-                    Flag("add", "Write folders for a running cluster.", takes=Takes.NOTHING),
-                    _RESTORE,
-                    *SOURCES[:2],
-                    SECRET_FLAG,
-                    FORMER_FLAG,
-                ),
-            ),
-        ),
-        run=_init,
-    ),
-)

@@ -6,47 +6,33 @@ import io
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from caserver.cli.files.secret_files import (
-    FORMER,
-    SecretFile,
-    id_of,
-    new_opener,
-    text_of,
-    to_plain,
-    unopened,
-    with_former,
-)
-from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed
+from caserver.cli.files.init_texts import FORMER
+from caserver.cli.files.secret_files import SecretFile, id_of, new_opener, text_of, to_plain, unopened, with_former
+from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain
-from caserver.cli.programs.agent import load
+from caserver.cli.programs.server_config import load
+from caserver.cli.setup.flags import (
+    FORMER_FLAG,
+    SECRET_FLAG,
+)
 from caserver.common.environment import SystemEntropy
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.keys.sealed_secret.sealing import Sealing
+from caserver.server.keys.sealed_values import Resealer, SnapshotKeys
+from caserver.server.node.archive import ARCHIVE_MAX, read_meta
+from caserver.server.node.snapshot_checks import Verified, verify
+from caserver.server.node.snapshot_resealing import resealed
+from caserver.server.node.unpacking import open_snapshot
 from caserver.server.raft.storage.file_names import FIRST_STATE
+from caserver.server.state.stored.sealed import sealed_key_id
 
-if TYPE_CHECKING:
-    from caserver.server.config.agent_config import AgentConfig
-    from caserver.server.keys.keyring import Keyring
-    from caserver.server.keys.sealed_secret.sealing import Sealing
-    from caserver.server.node.snapshot_checks import Verified
-
-SECRET_FLAG = Flag(
-    "secret-file",
-    "File with the secret of the lost cluster.",
-    placeholder="path",
-    key="cluster_secret_file",
-    kind=Kind.READ,
-)
-FORMER_FLAG = Flag(
-    "former-secrets",
-    f"The file {FORMER}, for a backup from before a change of the secret. The servers get only the present secret.",
-    placeholder="path",
-    kind=Kind.READ,
-)
 UNWRITTEN = "Nothing was written"
 
 
@@ -67,8 +53,6 @@ class _Former(NamedTuple):
 
 def keyring_of(secrets: Iterable[Secret]) -> Keyring:
     """Return the keys of plain secrets, of which the first one seals."""
-    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415 - loads the certificate library
-
     return Keyring(list(dict.fromkeys(decode_secret(secret.reveal()) for secret in secrets)))
 
 
@@ -137,12 +121,6 @@ def _former(sources: Mapping[Secret, Path], sealing: Sealing | None) -> _Former:
 
 def _verified(data: bytes, config: AgentConfig, former: Sequence[Secret]) -> tuple[bytes, Verified]:
     """Return a backup that needs no ``former`` secret, checked as the servers will; InvalidArchive."""
-    from caserver.server.keys.sealed_values import Resealer, SnapshotKeys  # noqa: PLC0415
-    from caserver.server.node.archive import ARCHIVE_MAX, read_meta  # noqa: PLC0415
-    from caserver.server.node.snapshot_checks import verify  # noqa: PLC0415
-    from caserver.server.node.snapshot_resealing import resealed  # noqa: PLC0415
-    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415 - as above
-
     if len(data) > ARCHIVE_MAX:
         raise InvalidArchive(
             f"it is larger than {ARCHIVE_MAX >> 20} MiB; compress it with gzip if it is a plain tar, or see "
@@ -174,9 +152,6 @@ def restored_files(
     parsed: Parsed, config: AgentConfig, origin: Origin
 ) -> tuple[dict[str, bytes], str, dict[str, object]]:
     """Verify the backup; return its copies and the former secrets by their paths, a description, and the facts for JSON."""
-    from caserver.server.node.archive import ARCHIVE_MAX  # noqa: PLC0415 - as above
-    from caserver.server.node.unpacking import open_snapshot  # noqa: PLC0415
-
     path = parsed.text("restore")
     former = _former(_former_lines(parsed), origin.lost_sealing)
     try:

@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from caserver.cli.files.places import (
     AGENT,
@@ -29,11 +30,14 @@ from caserver.cli.files.places import (
     WORKLOAD,
 )
 from caserver.cli.files.secret_files import key_ids, text_of
-from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.frame.flags import CommandFailed, Kind, Parsed, UsageError
 from caserver.cli.printers.output import complain
-from caserver.cli.printers.results import ADMIN_SHELL, HERE, SETUP_FORMAT, next_command
-from caserver.cli.programs.agent import load
-from caserver.cli.programs.workload import EXEC_FLAGS, MACHINE_FLAGS
+from caserver.cli.printers.results import ADMIN_SHELL, HERE, next_command
+from caserver.cli.programs.server_config import load
+from caserver.cli.programs.workload import MACHINE_FLAGS
+from caserver.cli.setup.flags import (
+    HOST_FLAGS,
+)
 from caserver.cli.setup.install_hsm import plan_hsm
 from caserver.cli.setup.install_machine import machine_settings, machine_string, plan_machine_string
 from caserver.cli.setup.install_proxy import plan_proxy
@@ -42,73 +46,33 @@ from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import Machine, unit_word
 from caserver.cli.setup.seal_unit import plan_seal
 from caserver.client import ClientError, ClientSettings
+from caserver.client.join_file import read_invitation
 from caserver.commands import with_short_names
+from caserver.common.join_string import Invitation, parse_invitation
 from caserver.common.programs import directory_problem, split_command, without_values
+from caserver.common.settings.document import hcl_string, parse_hcl
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.text_files import read_certificates, read_text
 from caserver.errors import Corrupt
+from caserver.host.workload.joining import former_host, has_joined, join_with, was_applied
+from caserver.host.workload.settings import Settings, read_settings
 from caserver.pki.spiffe import service_name
+from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.interfaces import local_interfaces
+from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.internode.addresses import ServerAddress, add_peer_command
+from caserver.server.keys.file_keys import unverified
+from caserver.server.keys.raft_keys import StorageKeys
+from caserver.server.keys.sealed_secret.lines import is_sealed
+from caserver.server.raft.storage.data_dir import Marker
 from caserver.server.raft.storage.file_names import FIRST_STATE, MARKER_FILE
-
-if TYPE_CHECKING:
-    from caserver.common.join_string import Invitation
-    from caserver.host.workload.settings import Settings
-    from caserver.server.config.agent_config import AgentConfig
 
 _LAYOUT = {"data": DATA, "cluster_secret": SECRET, "audit.log": f"{LOGS}/audit.log", "backups": BACKUPS}
 _PORT_MIN = 1024
 _PRIVATE = ("/tmp", "/var/tmp", "/dev")  # noqa: S108 - each unit has its own
 _HIDDEN = ("/root", "/home", "/run/user", *_PRIVATE)  # from a server
 _SYSTEMD_MIN = 247  # the version of systemd that brought ProtectProc=
-_NO_START = Flag("no-start", "Neither enable nor start the server, for a recovery.", takes=Takes.NOTHING)
-_HOST = (
-    Flag(
-        "join-file",
-        "File with the join string or the machine string, or - for standard input. Only the first run needs it.",
-        placeholder="path",
-        kind=Kind.READ,
-    ),
-    Flag(
-        "ca-file",
-        "CA of the servers, if they have your own HTTPS certificates. It is copied.",
-        placeholder="path",
-        kind=Kind.READ,
-    ),
-    Flag("service", "Name of a service that runs on this host.", kind=Kind.SERVICE),
-    Flag(
-        "out",
-        "Directory for its files, such as /run/caserver/web.",
-        placeholder="path",
-        key="directory",
-        kind=Kind.WRITE,
-    ),
-    Flag(
-        "socket",
-        "Socket for the SPIFFE Workload API and Envoy's SDS. Only root and the user of -user can open it.",
-        placeholder="path",
-        key="socket",
-        kind=Kind.SOCKET,
-    ),
-    Flag(
-        "user",
-        "User that owns the files and the socket, such as postgres. The default is root.",
-        placeholder="name",
-        key="user",
-        kind=Kind.WORD,
-    ),
-    Flag(
-        "reload",
-        "Unit of systemd to reload after each change of the files, such as nginx. A unit that cannot reload is "
-        "restarted. Use it in place of -exec.",
-        placeholder="unit",
-        kind=Kind.WORD,
-    ),
-    *EXEC_FLAGS,
-    *MACHINE_FLAGS,
-)
 _PLACES = frozenset({"directory", "socket"})
 _STANDARD_INPUT = "standard input"
 
@@ -197,11 +161,6 @@ def _node_in(marker: str, config: AgentConfig) -> str:
 
     Root runs no command from a folder, so with a sealed secret this compares only key IDs. The server checks the MAC.
     """
-    from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415 - loads the certificate library
-    from caserver.server.keys.file_keys import unverified  # noqa: PLC0415
-    from caserver.server.keys.raft_keys import StorageKeys  # noqa: PLC0415
-    from caserver.server.raft.storage.data_dir import Marker  # noqa: PLC0415
-
     if config.sealing is None and (keyring := known_keyring(config)):
         return Marker.decode(marker.encode(), StorageKeys(keyring).for_file(MARKER_FILE)).node
     key, document = unverified(marker.encode())
@@ -215,8 +174,6 @@ def _plan_secret(machine: Machine, config: AgentConfig) -> None:
 
     A sealed secret goes with its settings: those of the folder may have another key service, or none.
     """
-    from caserver.server.keys.sealed_secret.lines import is_sealed  # noqa: PLC0415 - loads the certificate library
-
     present = machine.read(SECRET)
     if present is None or (machine.read(AGENT) is None and any(is_sealed(Secret(each)) for each in present.split())):
         machine.file(SECRET, text_of(config.cluster_secrets), 0o600, shown="(secret)")
@@ -224,8 +181,6 @@ def _plan_secret(machine: Machine, config: AgentConfig) -> None:
 
 def _as_installed(machine: Machine, config: AgentConfig) -> AgentConfig:
     """Return settings whose commands run as the user of the unit, whoever owns the folder."""
-    from msgspec.structs import replace  # noqa: PLC0415 - few commands need it
-
     if config.sealing is None:
         return config
     return replace(config, sealing=replace(config.sealing, sources=(machine.at(AGENT),), data_dir=machine.at(DATA)))
@@ -326,8 +281,6 @@ def install_server(
 
 
 def _quoted(text: str) -> str:
-    from caserver.common.settings.document import hcl_string  # noqa: PLC0415 - few commands need it
-
     return hcl_string(text)
 
 
@@ -335,9 +288,6 @@ def _workload_file(
     machine: Machine, parsed: Parsed, block: Mapping[str, str], invitation: Invitation | None
 ) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
-    from caserver.common.settings.document import parse_hcl  # noqa: PLC0415 - few commands need it
-    from caserver.host.workload.settings import read_settings  # noqa: PLC0415 - loads the certificate library
-
     found, service, ca_file = machine.read(WORKLOAD), parsed.text("service"), parsed.text("ca-file")
     text = found or f'# `caserver help workload` explains all settings.\nstate_dir = "{STATE}"\n'
     flags = {"state_dir": str(machine.at(STATE))} | ({"ca_file": str(Path(ca_file).absolute())} if ca_file else {})
@@ -366,8 +316,6 @@ def _lines(block: Mapping[str, str]) -> str:
 
 def _extended(text: str, service: str, present: Mapping[str, object], block: Mapping[str, str]) -> str:
     """Return workload.hcl with the settings that the block of a service lacks; CommandFailed if one has another value."""
-    from caserver.common.settings.document import parse_hcl  # noqa: PLC0415 - few commands need it
-
     remedy = "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
     if differing := [key for key, value in block.items() if present.get(key, value) != value]:
         raise CommandFailed(f'{WORKLOAD} has "{service}" with another {" and ".join(differing)}; {remedy}')
@@ -419,14 +367,14 @@ def _shown_settings(text: str) -> str:
 
 
 def _warn_of_relative_paths(parsed: Parsed) -> None:
-    for flag in _HOST:
+    for flag in HOST_FLAGS:
         words = split_command(parsed.text(flag.name), lambda _: None) if flag.kind is Kind.COMMAND else ()
         if words and (problem := directory_problem(words)):
             complain(f"Warning: -{flag.name}: {problem}; correct that in {WORKLOAD}")
 
 
 def _refuse_control_characters(parsed: Parsed) -> None:
-    for flag in _HOST:
+    for flag in HOST_FLAGS:
         if not parsed.text(flag.name).isprintable():
             raise UsageError(f"-{flag.name} has a control character")
 
@@ -435,7 +383,7 @@ def _workload_block(parsed: Parsed) -> dict[str, str]:
     """Return the settings of the service for workload.hcl, with absolute paths."""
     block = {
         each.key: parsed.text(each.name)
-        for each in _HOST
+        for each in HOST_FLAGS
         if each.key and each not in MACHINE_FLAGS and parsed.text(each.name)
     }
     if unit := parsed.text("reload"):
@@ -449,10 +397,6 @@ def _workload_block(parsed: Parsed) -> dict[str, str]:
 
 def _invitation(machine: Machine, join_file: str) -> tuple[Invitation, str] | None:
     """Return the join string, and its source for messages. Only a dry run, or a host that has joined, needs no string."""
-    from caserver.client.join_file import read_invitation  # noqa: PLC0415 - loads msgspec
-    from caserver.common.join_string import parse_invitation  # noqa: PLC0415
-    from caserver.host.workload.joining import has_joined  # noqa: PLC0415
-
     if join_file == "-":
         try:
             return parse_invitation(read_text(None, may_be_empty=True)), _STANDARD_INPUT
@@ -490,8 +434,6 @@ def _plan_write_access(machine: Machine, service: str, key: str, path: str) -> N
 
 def _join(machine: Machine, given: Invitation, source: str, settings: Settings) -> bool:
     """Join now, unless this is a dry run or the string was used here; return whether the host has a new key."""
-    from caserver.host.workload.joining import former_host, join_with, was_applied  # noqa: PLC0415 - loads the certificate library
-
     if machine.dry_run:
         machine.tell(f"Would join at {', '.join(given.servers)}, unless this string was used here, and write {STATE}")
         with suppress(ClientError):  # only root can check it
@@ -518,8 +460,9 @@ def _require_certificate(machine: Machine, service: str, directory: str) -> None
         raise CommandFailed(f"{directory} has no certificate yet, and the agent keeps trying; {remedy}")
 
 
-def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
-    is_host = any(each.name in parsed.given for each in _HOST)
+def run(parsed: Parsed, _: Mapping[str, str]) -> None:
+    """Install a server or the workload agent on this machine."""
+    is_host = any(each.name in parsed.given for each in HOST_FLAGS)
     is_whole = parsed.text("service") and not parsed.switch("no-start")
     if len(parsed.arguments) != (0 if is_host else 1) or (is_host and not is_whole):
         raise UsageError("give either the folder of one server, or -service with -out or -socket")
@@ -537,26 +480,3 @@ def _install(parsed: Parsed, _: Mapping[str, str]) -> None:
         raise CommandFailed(f"Cannot install: {exc}. Correct that, and run install again.") from exc
     finally:
         os.umask(umask)
-
-
-COMMANDS = (
-    Command(
-        words="install",
-        usage="[-dry-run] [-no-start] FOLDER | [-dry-run] -join-file=FILE -service=NAME [options]",
-        arguments=Kind.READ,
-        description="Install and start a server or workload agent with systemd. Run it as root. You can repeat it: it takes "
-        "only the missing steps, and never replaces another secret or configuration.\n\n"
-        f"With a FOLDER of `caserver init`, it creates the user and the unit caserver, {AGENT}, {SECRET}, {DATA}, "
-        f"{BACKUPS} and {LOGS} with its rotation. If all servers run then, it waits for their first election. If the "
-        "settings name an HSM, it lets the unit reach that.\n\n"
-        f"With -service, it joins the cluster, adds the service to {WORKLOAD}, and starts the unit caserver-workload. Run "
-        "it once for each service of the host. A new join string replaces the former one, so it must name all of them. "
-        "With a machine string, the agent joins by a JWT of its platform, and keeps trying if that fails.\n\n"
-        "After an upgrade, it refreshes the unit unless you have edited that file; use `systemctl edit` for your changes. "
-        f"It never restarts a running server. After an upgrade or `caserver uninstall`, FOLDER may be {SETTINGS}.",
-        example="caserver install ca1\n      $ caserver install -join-file=web.join -service=web -out=/run/caserver/web "
-        "-reload=nginx",
-        flags=(*options(DRY_RUN, _NO_START, SETUP_FORMAT), ("For the workload agent", _HOST)),
-        run=_install,
-    ),
-)

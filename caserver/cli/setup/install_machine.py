@@ -8,22 +8,17 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from caserver.cli.files.places import MACHINE_STRING, WORKLOAD
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.setup.machine import Machine
-
-if TYPE_CHECKING:
-    from caserver.common.join_string import Invitation, MachineString
+from caserver.common.join_string import Invitation, MachineString
 
 _SOURCES = ("jwt_command", "jwt_file")
 
 
 def machine_string(invitation: Invitation | None) -> MachineString | None:
     """Return the invitation if it is a machine string."""
-    from caserver.common.join_string import MachineString  # noqa: PLC0415 - loads msgspec
-
     return invitation if isinstance(invitation, MachineString) else None
 
 

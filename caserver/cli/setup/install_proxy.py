@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
 from caserver.cli.files.places import MACHINE_STRING, UNITS
-
-if TYPE_CHECKING:
-    from caserver.cli.setup.machine import Machine
-    from caserver.common.net.proxy import Proxy
+from caserver.cli.setup.machine import Machine
+from caserver.client.tunnel import was_needed
+from caserver.common.net.proxy import Proxy
 
 
 def plan_proxy(machine: Machine, proxy: Proxy, *, has_machine_string: bool = False) -> None:
@@ -18,8 +16,6 @@ def plan_proxy(machine: Machine, proxy: Proxy, *, has_machine_string: bool = Fal
     A host that needs no proxy gets none, because the commands of ``exec`` inherit the variables. With a machine string,
     only the agent connects, so the need is unknown and the unit always gets them.
     """
-    from caserver.client.tunnel import was_needed  # noqa: PLC0415 - loads slowly
-
     folder = f"{UNITS}/{machine.unit}.service.d"
     variables = f"{folder}/proxy.env"  # every user can read Environment= of a unit, and so its password
     joins_itself = has_machine_string or machine.at(MACHINE_STRING).exists()

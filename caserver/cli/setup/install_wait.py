@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from caserver.cli.files.secret_files import to_plain
 from caserver.cli.frame.flags import CommandFailed
@@ -13,9 +12,9 @@ from caserver.client import Client, ClientError, ClientSettings, UnexpectedRespo
 from caserver.common.environment import SystemClock
 from caserver.common.text import untrusted_json
 from caserver.common.text.quoting import printable
-
-if TYPE_CHECKING:
-    from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.keys.https_ca import HttpsCA
+from caserver.server.keys.keyring import Keyring, decode_secret
 
 _POLL = 0.2  # seconds
 _TIMEOUT = 3.0  # seconds for one server
@@ -27,9 +26,6 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
     Return whether the cluster is ready; None if it was not asked. Only ``tls.auto``, as ``init`` writes it, lets this
     verify the servers.
     """
-    from caserver.server.keys.https_ca import HttpsCA  # noqa: PLC0415 - loads the certificate library
-    from caserver.server.keys.keyring import Keyring, decode_secret  # noqa: PLC0415
-
     if config.join_existing or not (config.auto_tls and config.https_servers()):
         return None
     try:

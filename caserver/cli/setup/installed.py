@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from caserver.cli.files import places
 from caserver.cli.setup.machine import Machine
 from caserver.client import ClientError
+from caserver.common.settings.sources import Keys, gather
+from caserver.host.workload.joining import host_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,8 +23,6 @@ class Installed:
     @classmethod
     def read(cls, machine: Machine, path: str = places.CONFIGS, *, planned: Sequence[str] = ()) -> Installed:
         """Read a file or directory, if it exists, and then the texts of files that are ``planned``."""
-        from caserver.common.settings.sources import Keys, gather  # noqa: PLC0415 - few commands need it
-
         paths = [str(machine.at(path))] if os.path.lexists(machine.at(path)) else []
         found = gather(paths, flags={}, environ={}, keys=Keys((), (), ()), pieces=planned)
         return cls(found.values, not found.incomplete)
@@ -47,8 +47,6 @@ class Installed:
 
 def joined_host(machine: Machine) -> str | None:
     """Return the ID of this host; None if it has not joined, or its state cannot be read."""
-    from caserver.host.workload.joining import host_id  # noqa: PLC0415 - loads the certificate library
-
     try:
         return host_id(machine.at(places.STATE))
     except (ClientError, OSError):

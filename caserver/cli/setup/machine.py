@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -28,8 +29,6 @@ _STAMP = "# Written by `caserver install`, which replaces this file only while i
 
 def execute(command: Sequence[str]) -> tuple[int, str]:
     """Run a program of the system; return its exit code and output."""
-    import subprocess  # noqa: PLC0415 - every command loads this module, and only install needs it
-
     environ = os.environ | {"PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"}  # `su` leaves them out
     done = subprocess.run(command, capture_output=True, cwd="/", env=environ, check=False)  # noqa: S603
     return done.returncode, (done.stdout + done.stderr).decode(errors="replace").strip()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from caserver.cli.files.places import CONFIGS, UNITS
 from caserver.cli.frame.flags import CommandFailed
@@ -11,12 +10,10 @@ from caserver.cli.frame.waiting import pause
 from caserver.cli.setup.install_hsm import DEVICES
 from caserver.cli.setup.installed import Installed
 from caserver.cli.setup.machine import Machine
+from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
-
-if TYPE_CHECKING:
-    from caserver.common.text.fields import Secret
-    from caserver.server.keys.sealed_secret.sealing import Sealing
-    from caserver.server.keys.sealed_secret.verdicts import Verdict
+from caserver.server.keys.sealed_secret.sealing import Sealing, fingerprint
+from caserver.server.keys.sealed_secret.verdicts import Verdict, read_verdict
 
 Execute = Callable[[Sequence[str]], tuple[int, str]]
 
@@ -28,8 +25,6 @@ _ON_ITS_WAY = ("dead", "start-pre", "start")  # states of a unit whose start has
 
 def unit_state(execute: Execute) -> tuple[str, Verdict | None]:
     """Return the SubState of the unit, and the latest verdict of its server; empty and None as far as they are unknown."""
-    from caserver.server.keys.sealed_secret.verdicts import read_verdict  # noqa: PLC0415 - only a sealed secret needs it
-
     try:
         code, output = execute(["systemctl", "show", "--property=SubState,StatusText,Job", "caserver"])
     except OSError:
@@ -51,8 +46,6 @@ def require_started(execute: Execute) -> str:
 
 def opening_fault(execute: Execute, lines: Sequence[Secret], sealing: Sealing) -> str | None:
     """Return why the server has not opened these lines; empty if it has, and None if it has not tried them yet."""
-    from caserver.server.keys.sealed_secret.sealing import fingerprint  # noqa: PLC0415 - as above
-
     _, verdict = unit_state(execute)
     if verdict is None or verdict.fingerprint != fingerprint(lines, sealing):
         return None

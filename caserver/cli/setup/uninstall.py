@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import shlex
@@ -12,15 +13,13 @@ from functools import partial
 from pathlib import Path, PurePath
 
 from caserver.cli.files import places
-from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.printers.results import ADMIN_SHELL, SETUP_FORMAT, next_command
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.printers.results import ADMIN_SHELL, next_command
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import PROGRAM, Machine
 from caserver.commands import with_short_names
 from caserver.common.files import DRAFT, KEPT
 from caserver.server.raft.storage.file_names import LOCK_FILE
-
-_ERASE = Flag("erase", "Also delete keys, settings, data, backups and the audit trail.", takes=Takes.NOTHING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,8 +159,6 @@ def _delete(place: Path, but: Collection[Path] = ()) -> None:
 
 def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     """CommandFailed if a server that no unit of ours has started uses the data."""
-    import fcntl  # noqa: PLC0415 - Windows lacks it, and the help loads this module
-
     try:
         with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -297,27 +294,10 @@ def uninstall(machine: Machine, names: Sequence[str] = (), *, erase: bool = Fals
     machine.conclude()
 
 
-def _uninstall(parsed: Parsed, _: Mapping[str, str]) -> None:
+def run(parsed: Parsed, _: Mapping[str, str]) -> None:
+    """Remove a server or the workload agent from this machine."""
     machine = Machine("caserver", [PROGRAM], parsed.switch("dry-run"), verb="uninstall", parsed=parsed)
     try:
         uninstall(machine, parsed.arguments, erase=parsed.switch("erase"))
     except OSError as exc:
         raise CommandFailed(f"Cannot uninstall: {exc}. Correct that, and run uninstall again.") from exc
-
-
-COMMANDS = (
-    Command(
-        words="uninstall",
-        usage="[-dry-run] [-erase] [server] [workload]",
-        arguments=Kind.TEXT,
-        description="Stop and remove the unit that `caserver install` has set up. Run it as root. On a machine with a "
-        "server and a workload agent, name one or both. Keys, settings and data stay. `caserver install /etc/caserver` "
-        "brings the server back, and its former command without -join-file a host.\n\n"
-        "With -erase, it deletes those, too. On the last server, that ends the CA, unless you have a backup and the cluster "
-        "secret elsewhere. It keeps and names what is yours: other files and directories, links and mounted file systems.\n\n"
-        "The program and the user caserver stay. Remove the program in the way that you installed it.",
-        example="caserver uninstall -dry-run -erase",
-        flags=options(DRY_RUN, _ERASE, SETUP_FORMAT),
-        run=_uninstall,
-    ),
-)

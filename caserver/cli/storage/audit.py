@@ -5,26 +5,23 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed, UsageError, options
-from caserver.cli.printers.output import complain, format_flag
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
-from caserver.cli.programs.agent import SOURCES
 from caserver.errors import Corrupt
-
-if TYPE_CHECKING:
-    from caserver.server.audit.verification import Part
-    from caserver.server.keys.audit_keys import AuditKey
+from caserver.server.audit.reading import lines_of
+from caserver.server.audit.verification import Part, gaps, judge, last_lines
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.own_secret import known_keyring
+from caserver.server.keys.audit_keys import AuditKey, AuditKeys
 
 _KEY_SHOWN = 16  # characters of a key ID
 _FAULTS_SHOWN = 20  # of one file
 
 
-def _verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    # Imported here because it loads the certificate library.
-    from caserver.server.audit.verification import gaps, last_lines  # noqa: PLC0415
-
+def verify(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Verify files of the audit trail, and report their faults and gaps."""
     if not parsed.arguments:
         raise UsageError("no file is given: name the files of one or several servers, rotated ones included")
     keys = _keys(parsed, environ)
@@ -79,11 +76,6 @@ def _document(parts: Sequence[Part], missing: Sequence[str], notes: Sequence[str
 
 def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, AuditKey]:
     """Return the keys of the audit trail, derived from the cluster secret."""
-    # Imported here because they load the certificate library.
-    from caserver.server.config.agent_config import AgentConfig  # noqa: PLC0415
-    from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415
-    from caserver.server.keys.audit_keys import AuditKeys  # noqa: PLC0415
-
     paths = parsed.texts("config-file")
     # Without a file the secret comes from the environment; with -dev nothing else is required.
     config = AgentConfig.load(paths, flags={"dev": not paths}, environ=environ, hostname=socket.gethostname())
@@ -98,9 +90,6 @@ def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, AuditKey]:
 
 def _verified(names: Iterable[str], keys: Mapping[str, AuditKey]) -> tuple[list[Part], list[str]]:
     """Return the results of the files that are trails, and the reason for each other file."""
-    from caserver.server.audit.reading import lines_of  # noqa: PLC0415 - as above
-    from caserver.server.audit.verification import judge  # noqa: PLC0415
-
     parts, unread = [], []
     for path in map(Path, names):
         try:
@@ -129,18 +118,3 @@ def _report(parsed: Parsed, part: Part) -> None:
         complain(f"FAULT: {part.name}: {fault}")
     if len(part.faults) > _FAULTS_SHOWN:
         complain(f"FAULT: {part.name}: {len(part.faults) - _FAULTS_SHOWN} more")
-
-
-COMMANDS = (
-    Command(
-        words="audit verify",
-        usage="[-config-file=FILE] FILE...",
-        arguments=Kind.READ,
-        description="Find added, changed, missing and reordered lines in audit trails. Give all files of a server, rotated and "
-        "compressed (gzip, xz, bzip2) ones included, in any order. The exit code is 1 if anything is wrong or unchecked.\n\nThe command needs the "
-        "cluster secret, from the configuration or CASERVER_CLUSTER_SECRET. Older lines may need a former secret.",
-        example="caserver audit verify -config-dir=/etc/caserver/conf.d /var/log/caserver/audit.log*",
-        flags=options(*SOURCES[:2], format_flag("text", "json")),
-        run=_verify,
-    ),
-)

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, options
-from caserver.cli.printers.output import format_flag, show
-from caserver.cli.programs.agent import SOURCES
-from caserver.cli.storage.recover import DATA_DIR, WITHOUT_ACLS, acl_settings, opened_disk, stopped_server, stored_keys
+from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.printers.output import show
+from caserver.cli.storage.recover import acl_settings, opened_disk, stopped_server, stored_keys
 from caserver.errors import Corrupt
+from caserver.server.imports.first_release.migration import KEPT, migrate
 
 
-def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.server.imports.first_release.migration import KEPT, migrate  # noqa: PLC0415 - loads the Raft engine
-
+def run(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Convert the data directory of a stopped server of the first release."""
     config, directory = stopped_server(parsed, environ)
     try:
         keys = stored_keys(config)
@@ -43,25 +42,3 @@ def _migrate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     ]
     roots = [{"ID": root.id, "Active": root.active} for root in state.roots]
     show(parsed, {"Changed": True, "TrustDomain": state.trust_domain, "Roots": roots}, lambda _: "\n".join(lines))
-
-
-_NODE = Flag(
-    "node",
-    "Name of the server. The default is that of the configuration.",
-    placeholder="name",
-    key="node_name",
-    kind=Kind.WORD,
-)
-COMMANDS = (
-    Command(
-        words="migrate",
-        usage="-config-file=FILE",
-        description="Convert a data directory of the first release to the present format. Stop all servers, run this command on each one, then start "
-        "all of them. It keeps the former files, and can be repeated after an interruption.\n\n"
-        "The former files are not authenticated, so the command trusts their content. Do not run it on a server that already ran a later "
-        "release, unless you went back yourself. `caserver help releases` says where all steps are.",
-        example="caserver migrate -config-dir=/etc/caserver/conf.d",
-        flags=options(*SOURCES, DATA_DIR, _NODE, WITHOUT_ACLS, format_flag("text", "json")),
-        run=_migrate,
-    ),
-)

@@ -6,47 +6,35 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.printers.output import complain, format_flag, show
-from caserver.cli.programs.agent import SOURCES, load
+from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.printers.output import complain, show
+from caserver.cli.programs.server_config import load
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
-
-if TYPE_CHECKING:
-    from caserver.server.config.acl_settings import ACLSettings
-    from caserver.server.config.agent_config import AgentConfig
-    from caserver.server.keys.bundles import OfflineKeys
-    from caserver.server.keys.key_ids import KeyIDs
-    from caserver.server.raft.ports import Disk
-    from caserver.server.raft.storage.recovery import Export, Import
+from caserver.server.config.acl_settings import ACLSettings
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.daemon.own_secret import known_keyring
+from caserver.server.imports.first_release.migration import any_export
+from caserver.server.keys.bundles import OfflineKeys
+from caserver.server.keys.key_ids import KeyIDs
+from caserver.server.raft.ports import Disk
+from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.journal import JournalFailed
+from caserver.server.raft.storage.recovery import EXPORT, Export, Import, RecoveryRefused, choose, export, install
+from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.machine.sealing import sealed_values
+from caserver.server.state.machine.state_machine import CAStateMachine
+from caserver.server.state.stored.sealed import sealed_key_id
 
 _REMEDY = (
     "set it to the cluster_secret of the old servers (a single server without one has it in the file cluster_secret in "
     "its data_dir)"
 )
-DATA_DIR = Flag(
-    "data-dir",
-    "Data directory of the stopped server. The default is that of the configuration.",
-    placeholder="path",
-    key="data_dir",
-    kind=Kind.WRITE,
-)
-WITHOUT_ACLS = Flag(
-    "without-acls",
-    "Confirm that a cluster of release 8dec811 runs without ACLs, although its data holds tokens.",
-    takes=Takes.NOTHING,
-)
-
-# Functions here import the Raft engine and the certificate library only when they need them.
 
 
-def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.server.raft.storage.journal import JournalFailed  # noqa: PLC0415
-    from caserver.server.raft.storage.recovery import EXPORT, RecoveryRefused, export  # noqa: PLC0415
-    from caserver.server.state.machine.state_machine import CAStateMachine  # noqa: PLC0415
-
+def export_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Write the state of a stopped server to a file."""
     config, directory = stopped_server(parsed, environ)
     try:
         keys = stored_keys(config)
@@ -63,10 +51,8 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
     show(parsed, {"File": str(file), **_facts(exported)}, lambda _: text)
 
 
-def _import(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.server.raft.storage.journal import JournalFailed  # noqa: PLC0415
-    from caserver.server.raft.storage.recovery import RecoveryRefused, choose, install  # noqa: PLC0415
-
+def import_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Give a stopped server the newest of the exported states."""
     if not parsed.texts("config-file"):
         raise UsageError("-config-file is missing: give the new configuration of this server")
     if not parsed.arguments:
@@ -109,8 +95,6 @@ def acl_settings(parsed: Parsed, config: AgentConfig) -> ACLSettings | None:
 @contextmanager
 def opened_disk(directory: Path) -> Iterator[Disk]:
     """Open a data directory; its files stay with its owner."""
-    from caserver.server.raft.storage.disk import PosixDisk  # noqa: PLC0415
-
     disk = PosixDisk(directory)
     try:
         yield disk
@@ -130,9 +114,6 @@ def _give_to_owner(directory: Path) -> None:
 
 def stored_keys(config: AgentConfig) -> OfflineKeys:
     """Return the keys of a stopped server; Corrupt if it has none."""
-    from caserver.server.daemon.own_secret import known_keyring  # noqa: PLC0415
-    from caserver.server.keys.bundles import OfflineKeys  # noqa: PLC0415
-
     keyring = known_keyring(config)
     if keyring is None:
         raise Corrupt(f"the configuration has no cluster_secret: {_REMEDY}")
@@ -140,9 +121,6 @@ def stored_keys(config: AgentConfig) -> OfflineKeys:
 
 
 def _read_exports(parsed: Parsed, config: AgentConfig, keys: OfflineKeys) -> list[Export]:
-    from caserver.server.imports.first_release.migration import any_export  # noqa: PLC0415
-    from caserver.server.raft.storage.recovery import EXPORT, Export  # noqa: PLC0415
-
     file_keys, found = keys.storage.for_file(EXPORT), []
     for file in parsed.arguments:
         content = Path(file).read_bytes()
@@ -158,10 +136,6 @@ def _read_exports(parsed: Parsed, config: AgentConfig, keys: OfflineKeys) -> lis
 
 def _require_keys(keys: KeyIDs, plan: Import) -> None:
     """Raise Corrupt if the configured secrets cannot open the imported state; the server would refuse to start."""
-    from caserver.server.state.machine.codec import decode_state  # noqa: PLC0415
-    from caserver.server.state.machine.sealing import sealed_values  # noqa: PLC0415
-    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415
-
     needed = {sealed_key_id(value) for value in sealed_values(decode_state(plan.chosen.snapshot.state)).values()}
     if missing := sorted(needed - set(keys.key_ids)):
         raise Corrupt(
@@ -215,52 +189,3 @@ def _report(parsed: Parsed, config: AgentConfig, plan: Import, *, changed: bool)
         lines.append(f"Server {config.node_name} has already imported these exports; nothing was changed.")
     document = {"Changed": changed, "Chosen": plan.chosen.node, "Exports": [_facts(each) for each in plan.exports]}
     show(parsed, document | {"IsMajority": plan.is_majority}, lambda _: "\n".join(lines))
-
-
-COMMANDS = (
-    Command(
-        words="recover export",
-        usage="-config-file=FILE [-out=FILE]",
-        description="Write the state of a stopped server to a file. `caserver recover import` reads the file on the "
-        "servers of the new list. The file is authenticated with the cluster secret, and keys in it stay sealed.",
-        example="caserver recover export -config-dir=/etc/caserver/conf.d -out=ca1.export",
-        flags=options(
-            *SOURCES,
-            DATA_DIR,
-            Flag(
-                "out",
-                "File to write; it must not exist. The default is NODE.export.",
-                placeholder="path",
-                kind=Kind.WRITE,
-            ),
-            format_flag("text", "json"),
-        ),
-        run=_export,
-    ),
-    Command(
-        words="recover import",
-        usage="-config-file=FILE [-survivor] EXPORT...",
-        arguments=Kind.READ,
-        description="Make this stopped server a member of a new list of servers. The peer blocks of its configuration are "
-        "that list. Give the exports of a majority "
-        "of the old servers, the same ones on every new server. The most recent state is used.",
-        example="caserver recover import -config-file=/etc/caserver/ca4.hcl ca1.export ca2.export",
-        flags=options(
-            *SOURCES,
-            Flag(
-                "survivor",
-                "Continue with less than a majority because the other old servers are lost for good. Changes "
-                "that only they acknowledged are lost.",
-                takes=Takes.NOTHING,
-            ),
-            Flag(
-                "unauthenticated",
-                "Accept exports of release 8dec811. They have no MAC, so nothing shows whether they were edited.",
-                takes=Takes.NOTHING,
-            ),
-            WITHOUT_ACLS,
-            format_flag("text", "json"),
-        ),
-        run=_import,
-    ),
-)

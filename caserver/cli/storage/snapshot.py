@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from math import ceil
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from caserver.cli.ca.consent import consent_query
 from caserver.cli.calls.api import API, api_flags
@@ -18,26 +18,18 @@ from caserver.cli.frame.style import is_released
 from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.output import as_json, complain, emit, format_flag, table
 from caserver.cli.printers.results import show_data
-from caserver.common.text.text_files import NotAPath
-from caserver.common.text.times import format_time
+from caserver.cli.storage.snapshot_file import named_file, unopened
 from caserver.errors import InvalidArchive
 from caserver.pki.checks import as_documents
+from caserver.server.node.archive import Meta, read_meta
 from caserver.server.node.unpacking import BLOCK, META, open_snapshot
 
-if TYPE_CHECKING:
-    from caserver.server.imports.consul.records import Records
-    from caserver.server.node.archive import Meta
-    from caserver.server.state.stored.model import CARoot
-
 _RESTORE_SECONDS = 600.0  # the largest state needs more than the usual minute
-_COLUMN = 11  # width of Consul's first column, without the gap
 
 
 def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    from caserver.server.node.archive import read_meta  # noqa: PLC0415 - loads msgspec
-
     is_named = parsed.arguments or is_released()
-    target = _file(parsed) if is_named else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
+    target = named_file(parsed) if is_named else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
     try:
         with output_file(target, lambda former: _is_same_kind(former, meta)) as file:
             api = API(parsed, environ)
@@ -88,7 +80,7 @@ def _is_same_kind(former: bytes, new: Meta) -> bool:
 
 
 def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    source, dry_run = _file(parsed), parsed.switch("dry-run")
+    source, dry_run = named_file(parsed), parsed.switch("dry-run")
     path, query = (
         ("/v1/snapshot/plan", {}) if dry_run else ("/v1/snapshot", {"report": "true", **consent_query(parsed)})
     )
@@ -99,7 +91,7 @@ def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
                 failure, "PUT", path, query=query, body=file
             )
     except OSError as exc:
-        raise _unopened(source, exc) from exc
+        raise unopened(source, exc) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"{failure}: {exc.detail}") from exc
     report = {"DryRun": dry_run} | (answer.json() if answer.body else {})  # Consul and earlier releases send no report
@@ -121,111 +113,10 @@ def _effects(report: Mapping[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
-    from caserver.server.imports.consul.records import Records  # noqa: PLC0415 - loads msgspec
-    from caserver.server.node.archive import read  # noqa: PLC0415
+def _inspect(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    from caserver.cli.storage.snapshot_inspect import inspect  # noqa: PLC0415 - `backup` is a daily command
 
-    source, records = _file(parsed), Records()
-    try:
-        with open_snapshot(source) as file:
-            meta, state = read(file, records.load)
-        facts = _facts(meta) | (_content(meta, state) if state else _consul_content(meta, records))
-    except OSError as exc:
-        raise _unopened(source, exc) from exc
-    except InvalidArchive as exc:
-        raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
-    show_data(parsed, facts, _rows)
-    if state and not meta.seal:
-        complain("Warning: the snapshot has no seal, so caserver cannot restore it")
-
-
-def _facts(meta: Meta) -> dict[str, object]:
-    """Return the fields that Consul shows, in its order."""
-    return {"ID": meta.id, "Size": meta.size, "Index": meta.index, "Term": meta.term, "Version": meta.version}
-
-
-def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
-    """Describe the CA in a snapshot. Its seal is not checked: that needs the cluster secret."""
-    from caserver.server.node.snapshot_state import decoded  # noqa: PLC0415 - loads the model of the state
-    from caserver.server.state.stored.sealed import sealed_key_id  # noqa: PLC0415
-
-    saved: dict[str, object] = {"Saved": format_time(meta.saved_at) if meta.saved_at else "unknown"}
-    if meta.seal:
-        saved["SealingKey"] = sealed_key_id(meta.seal)
-    try:
-        _, state = decoded(encoded)
-    except InvalidArchive as exc:  # the file is whole, and a later release may read it
-        complain(f"Warning: {exc.detail}")
-        return saved
-    counts = {"Tokens": len(state.acl.tokens), "Hosts": len(state.acl.hosts)}
-    return {
-        **saved,
-        "TrustDomain": state.trust_domain or "",
-        **({"ClusterID": state.cluster_id} if state.chosen_domain else {}),
-        "Level": state.level,
-        **({"KeyLabel": name.label} if (name := state.active_root and state.active_root.key_name) else {}),
-        **counts,
-        "Roots": _roots(state.roots),
-    }
-
-
-def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
-    """Describe what ``agent -restore`` takes from a snapshot of Consul, and what it leaves out."""
-    from caserver.server.imports.consul.takeover import Takeover  # noqa: PLC0415 - loads the certificate library
-    from caserver.server.providers.registry import config_formats  # noqa: PLC0415
-
-    saved: dict[str, object] = {
-        "Saved": format_time(meta.saved_at) if meta.saved_at else "unknown",
-        "SavedBy": f"Consul {records.version}".strip(),
-    }
-    try:
-        taken = Takeover(meta, records, config_formats({}, None))
-        saved |= {
-            "Datacenter": taken.datacenter,
-            "TrustDomain": f"{taken.cluster_id}.consul",
-            "Provider": taken.provider,
-            "Settings": ", ".join(sorted(taken.settings)),
-            "Tokens": len(taken.access.tokens),
-            "Policies": len(taken.access.policies),
-            "Roots": _roots(taken.roots),
-            "LeftOut": [{"What": what, "Reason": why} for what, why in taken.left_out],
-        }
-        taken.configuration()
-    except InvalidArchive as exc:  # the file is whole
-        complain(f"Warning: `caserver agent -restore` refuses this snapshot: {exc.detail}")
-    return saved
-
-
-def _roots(roots: Iterable[CARoot]) -> list[dict[str, str]]:
-    return [
-        {
-            "ID": root.id,
-            "Status": "active" if root.active else "former" if root.distrusted_at is None else "distrusted",
-            "NotAfter": format_time(root.not_after),
-        }
-        for root in sorted(roots, key=lambda root: -root.epoch)
-    ]
-
-
-def _rows(facts: Mapping[str, Any]) -> str:
-    rows = [(name.ljust(_COLUMN), str(value)) for name, value in facts.items() if not isinstance(value, list)]
-    rows += [("Root", "{ID}  {Status}, expires {NotAfter}".format(**root)) for root in facts.get("Roots", ())]
-    rows += [("Left out", "{What}: {Reason}".format(**each)) for each in facts.get("LeftOut", ())]
-    return table(rows) + "\n"
-
-
-def _file(parsed: Parsed) -> Path:
-    if not parsed.arguments:
-        raise CommandFailed("Missing FILE argument")
-    if len(parsed.arguments) > 1:
-        raise CommandFailed(f"Too many arguments (expected 1, got {len(parsed.arguments)})")
-    return Path(parsed.arguments[0])
-
-
-def _unopened(source: Path, exc: OSError) -> CommandFailed:
-    if isinstance(exc, NotAPath):
-        return CommandFailed(f"Error opening snapshot file: {exc}")
-    return CommandFailed(f"Error opening snapshot file: open {source}: {(exc.strerror or str(exc)).lower()}")
+    inspect(parsed, environ)
 
 
 _BACKUP = Subject("FILE", "the file of a backup")

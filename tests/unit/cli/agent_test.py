@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from caserver.cli import VERBS, main
 from caserver.cli.frame.flags import Parsed
-from caserver.cli.programs.agent import load, load_to_run
+from caserver.cli.programs.server_config import load, load_to_run
 from caserver.errors import InvalidConfig
 from caserver.server.keys.keyring import decode_secret
 from caserver.server.raft.storage.data_dir import Marker

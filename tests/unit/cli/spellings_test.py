@@ -12,7 +12,7 @@ import pytest
 from caserver.cli import VERBS
 from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
 from caserver.cli.programs import workload
-from caserver.cli.programs.agent import load
+from caserver.cli.programs.server_config import load
 from caserver.errors import InvalidConfig
 from caserver.host.signer.settings import read_settings as read_signer
 

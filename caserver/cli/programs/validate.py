@@ -1,0 +1,46 @@
+"""``caserver validate``: check the files of a server or of a workload agent."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+
+from caserver.cli.calls.api import client_settings
+from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.printers.output import complain, listed_faults, show
+from caserver.cli.printers.results import conclude
+from caserver.cli.programs.server_config import load
+from caserver.common.settings.sources import Keys, gather
+from caserver.errors import InvalidConfig
+from caserver.host.workload.settings import read_settings
+from caserver.server.config.device_settings import missing_parts
+
+
+def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Report all faults and warnings of a configuration."""
+    if not parsed.arguments and not parsed.texts("config-file"):
+        raise CommandFailed("Must specify at least one config file or directory")
+    try:
+        warnings = _warnings(parsed, environ)
+    except InvalidConfig as exc:
+        conclude(parsed, {"Valid": False, "Faults": exc.detail.splitlines(), "Warnings": []})
+        raise CommandFailed(listed_faults("Config validation failed:", exc)) from exc
+    for warning in warnings:
+        complain(f"Warning: {warning}")
+    if not parsed.switch("quiet"):
+        show(parsed, {"Valid": True, "Faults": [], "Warnings": list(warnings)}, lambda _: "Configuration is valid!")
+
+
+def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
+    """Check the files of a server or a workload agent, which their keys tell apart; InvalidConfig for faults."""
+    try:
+        config = load(parsed, environ, parsed.arguments, check_expiry=True)
+    except InvalidConfig:
+        paths = [*parsed.texts("config-file"), *parsed.arguments]
+        again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
+        keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
+        if keys & {"data_dir", "peer", "connect"} or not keys & {"workload", "servers", "join_file", "state_dir"}:
+            raise
+    else:
+        return [*config.warnings, *missing_parts(config.connect.pkcs11, config.connect.ca_provider)]
+    return read_settings(paths, client=client_settings(parsed, environ)).warnings

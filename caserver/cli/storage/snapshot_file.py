@@ -1,0 +1,24 @@
+"""The file in the argument of ``backup``, ``backup inspect`` and ``restore``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.common.text.text_files import NotAPath
+
+
+def named_file(parsed: Parsed) -> Path:
+    """Return the only argument; CommandFailed."""
+    if not parsed.arguments:
+        raise CommandFailed("Missing FILE argument")
+    if len(parsed.arguments) > 1:
+        raise CommandFailed(f"Too many arguments (expected 1, got {len(parsed.arguments)})")
+    return Path(parsed.arguments[0])
+
+
+def unopened(source: Path, exc: OSError) -> CommandFailed:
+    """Return the failure for a file that does not open, in Consul's words."""
+    if isinstance(exc, NotAPath):
+        return CommandFailed(f"Error opening snapshot file: {exc}")
+    return CommandFailed(f"Error opening snapshot file: open {source}: {(exc.strerror or str(exc)).lower()}")
