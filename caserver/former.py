@@ -83,7 +83,7 @@ _SEALED = "server.state.stored.sealed."
 # Former path -> former name in that module -> present path and name.
 NAMES = {
     "acl.gate": _moved("", _SEALED, "HMAC_KEY_PURPOSE"),
-    "cli.ca.holders": _moved("", "health.holders.", "SETTLE"),
+    "cli.ca.holders": _moved("", "common.holder_times.", "SETTLE"),
     "api.serving.routing": {"Endpoint": "server.api.serving.routing.PathRoutes"},
     "authority.access.acl_writes": _moved("", "server.authority.writes.", "ROUNDS"),
     "authority.ca_keys": _moved("", _SEALED, "root_key_purpose"),
@@ -110,6 +110,7 @@ NAMES = {
     **dict.fromkeys(("cli.audit", "cli.migrate"), _moved("", "cli.storage.commands.", "COMMANDS")),
     "cli.recover": _moved("", "cli.storage.commands.", "COMMANDS DATA_DIR WITHOUT_ACLS"),
     "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER Send"),
+    "client.holder_health": {"AGENT_PAUSE": "common.holder_times.PAUSE"},
     "client.join_string": _moved("", "client.join_file.", "read_join"),
     "client.model.answer": {"Shown": "client.model.answer.RootsAnswer", "read_shown": "client.model.answer.read_roots"},
     "environment": {

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
 FINISHING_LEVEL = 5  # from this cluster level on, the leader finishes a revocation, and stores skips and dismissals
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
-SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
-AGENT_PAUSE = 5.0  # seconds that a workload agent waits between two reloads; its own module loads slowly
 _UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
 _PARTNERS_NAMED = 10
 _NAMED = 3  # holders in a line about many

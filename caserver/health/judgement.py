@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
+from caserver.common.holder_times import PAUSE, SETTLE
 from caserver.health import algorithms, cluster, holders
 from caserver.health.chains import check_chains
 from caserver.health.codes import finding
@@ -107,7 +108,7 @@ def _check_holders(facts: Facts) -> list[Check]:
     return [
         *holders.check_holders(facts.holders, facts.now),
         *holders.check_blockers(facts.holders, facts.level),
-        holders.check_revocation(facts.holders, settle=holders.SETTLE, pause=holders.AGENT_PAUSE),
+        holders.check_revocation(facts.holders, settle=SETTLE, pause=PAUSE),
     ]
 
 

@@ -41,8 +41,8 @@ from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
 
+from caserver.common.holder_times import PAUSE
 from caserver.common.net.descriptors import Shares, raise_limit
-from caserver.host.workload.commands import PAUSE
 from scripts.benchmarks.commit import processor_seconds, with_children
 from scripts.benchmarks.fleet_cluster import FORMER_NAME, Release, join_tokens, releases, revoke, servers, stolen_host
 from scripts.benchmarks.fleet_connection import Address

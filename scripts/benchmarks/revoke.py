@@ -15,7 +15,7 @@ import time
 from contextlib import ExitStack
 from statistics import fmean
 
-from caserver.host.workload.commands import PAUSE
+from caserver.common.holder_times import PAUSE
 from scripts.benchmarks.fleet_cluster import Release, releases, revoke, servers, stolen_host
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, wait_for

@@ -67,6 +67,7 @@ ROOMS = {
         "settings",
         "former_sentences",
         "join_string",
+        "holder_times",
         "pod_times",
         "command_output",
         "programs",

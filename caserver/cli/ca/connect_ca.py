@@ -24,7 +24,6 @@ from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.pki.dns_names import is_label
-from caserver.pki.outline import outline
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.
@@ -110,6 +109,8 @@ def _own_intermediates(root: Any) -> list[str]:
     """Return the certificates below a root. They come before the first cross-signed one, which has the key of the root."""
     if not root.get("IntermediateCerts"):
         return []
+    from caserver.pki.outline import outline  # noqa: PLC0415 - the daily commands here need no certificate library
+
     try:
         key = outline(root["RootCert"]).public_key
         return list(takewhile(lambda each: outline(each).public_key != key, root["IntermediateCerts"]))
@@ -179,20 +180,16 @@ def _leaf_table(document: Any, answer: Answer) -> str:
 
 def _name_rows(chain: str, service: str) -> list[list[str]]:
     """Return rows for the DNS names, addresses and subject that a leaf has."""
+    from caserver.pki.outline import outline  # noqa: PLC0415 - as above
+
     try:
         leaf = outline(chain)
-        others, subject = ", ".join(leaf.host_names), _subject(chain) if leaf.has_subject else ""
     except ValueError:
         return []
+    others = ", ".join(leaf.host_names)
     if not (others or is_label(service)):
         others = "none; LeafDNSNames needs a service name of lower-case letters, digits and hyphens"
-    return [row for row in (["Names", others], ["Subject", subject]) if row[1]]
-
-
-def _subject(chain: str) -> str:
-    from cryptography import x509  # noqa: PLC0415 - loads slowly, and most leaves have no subject
-
-    return x509.load_pem_x509_certificate(chain.encode()).subject.rfc4514_string()
+    return [row for row in (["Names", others], ["Subject", leaf.subject]) if row[1]]
 
 
 def _ended(pem: str) -> str:

@@ -15,7 +15,8 @@ from caserver.cli.ca.notices import health_document
 from caserver.cli.ca.older_facts import ALGORITHMS
 from caserver.cli.ca.outcome import WAIT_FLAG, await_outcome, longest_wait
 from caserver.cli.calls.api import API, api_flags
-from caserver.cli.files.folder_check import FOLDER, check_folder
+from caserver.cli.files.folder_check import check_folder
+from caserver.cli.files.folder_check_names import FOLDER
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.frame.style import is_released
 from caserver.cli.printers.colour import Colour, padded, paint

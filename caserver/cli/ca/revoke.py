@@ -25,8 +25,9 @@ from caserver.cli.printers import progress
 from caserver.cli.printers.lists import SHORT_ID
 from caserver.cli.printers.output import complain, escaped, format_flag, say_now, show, warn, with_short_remedies
 from caserver.client.client import new_idempotency_key
+from caserver.common.holder_times import SETTLE
 from caserver.former import keep_names
-from caserver.health.holders import FINISHING_LEVEL, SETTLE
+from caserver.health.holders import FINISHING_LEVEL
 
 _NAMES = ("host", "service", "accessor-id")
 _LISTS = {"host": ("host", "ID"), "accessor-id": ("token", "AccessorID")}  # flag -> kind, and the member with its ID

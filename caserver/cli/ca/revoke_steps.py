@@ -9,7 +9,7 @@ from math import ceil
 from caserver.cli.ca.blockers import Retry
 from caserver.cli.ca.holders import Report, Send, Wait, persistently
 from caserver.cli.ca.revoke_narrator import GOALS, UNFINISHED, Narrator, is_withdrawn
-from caserver.health.holders import SETTLE
+from caserver.common.holder_times import SETTLE
 
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 

@@ -13,9 +13,6 @@ from caserver.pki.checks import Check
 if TYPE_CHECKING:
     from caserver.cli.calls.api import API
 
-FOLDER = "folder"  # the check of the secrets that a new backup needs
-OLD_BACKUPS = "old backups"  # the check of the former secrets
-
 
 def check_folder(api: API, environ: Mapping[str, str]) -> list[Check]:
     """Return the check ``FOLDER``, and ``OLD_BACKUPS`` if that has a problem of its own; nothing outside an admin shell.

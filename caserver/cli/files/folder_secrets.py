@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from caserver.cli.calls.api import API
-from caserver.cli.files.folder_check import FOLDER, OLD_BACKUPS
+from caserver.cli.files.folder_check_names import FOLDER, OLD_BACKUPS
 from caserver.cli.files.secret_files import Folder, SecretFile, cluster_keys, id_of, new_opener, unopened
 from caserver.cli.frame.flags import CommandFailed
 from caserver.commands import System

@@ -1,10 +1,10 @@
 """The names and templates of the files that ``init`` writes."""
 
 ENV = "admin.env"
-NEXT = "next.secret"
-FORMER = "former.secrets"
 CA = "https-ca.pem"
 TOKEN = "management.token"  # noqa: S105 - the name of a file
+NEXT = "next.secret"  # `secret change` adds these two
+FORMER = "former.secrets"
 
 AGENT = """\
 # Server {name}. `caserver help configuration` explains all settings.

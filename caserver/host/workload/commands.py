@@ -23,12 +23,12 @@ import structlog
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, SystemClock
+from caserver.common.holder_times import PAUSE
 from caserver.common.programs import shown_command, start_problem
 
 Command = tuple[str, ...]
 
 TIMEOUT = 30.0  # seconds for one run
-PAUSE = 5.0  # seconds between the end of a run and the next one
 RETRY = (5.0, 15.0)  # seconds until the first and the last repetition; doubled each time
 
 _log = structlog.get_logger("caserver.workload")

@@ -25,7 +25,8 @@ from caserver.client.effect import Chain, Effect, History, Roots, first_of, is_f
 from caserver.client.leaf import Identities
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Workers
-from caserver.host.workload.commands import PAUSE, Commands, Progress
+from caserver.common.holder_times import PAUSE
+from caserver.host.workload.commands import Commands, Progress
 from caserver.host.workload.delivery import Delivery
 from caserver.host.workload.given import Given, given_files
 from caserver.host.workload.settings import Workload

@@ -24,7 +24,8 @@ from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import ClientError, new_idempotency_key
-from caserver.health.holders import FINISHING_LEVEL, SETTLE
+from caserver.common.holder_times import SETTLE
+from caserver.health.holders import FINISHING_LEVEL
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.commands import EndRevocation

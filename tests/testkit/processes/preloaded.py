@@ -24,7 +24,7 @@ from typing import IO, Any
 
 MODULES = (
     "caserver.cli.dispatch",
-    "caserver.server.config.agent_config",
+    "caserver.cli.programs.server_config",
     "caserver.server.daemon.daemon",
     "caserver.server.node.channel",
     *(f"caserver.server.providers.vault.{name}" for name in ("cleanup", "provider", "session")),

@@ -30,37 +30,36 @@ _USUAL_SETUP = (
 
 _FOR_KEYS = frozenset({"msgspec", "cryptography"})
 _FOR_CERTIFICATES = _FOR_KEYS | {"cryptography.x509"}
-_FOR_DAEMONS = _FOR_CERTIFICATES | {"asyncio", "structlog"}
-SLOW_LIBRARIES = _FOR_DAEMONS | {"pysyncobj", "aiohttp", "hvac", "grpclib", "pkcs11"}
+SLOW_LIBRARIES = _FOR_CERTIFICATES | {"asyncio", "structlog", "pysyncobj", "aiohttp", "hvac", "grpclib", "pkcs11"}
 
-# Command -> the slow libraries that it needs. {new} is a new file name, and {service} the address of a TLS server.
-COMMANDS: Mapping[str, frozenset[str]] = {
+# Daily command -> the slow libraries that it needs. {new} is a new file name, and {service} the address of a TLS server.
+DAILY: Mapping[str, frozenset[str]] = {
     **dict.fromkeys(
         (
-            *("version", "help backup", "completion bash", "connect ca get-config", "connect ca roots"),
+            *("version", "help backup", "completion bash", "connect ca get-config"),
+            *("init -h", "server -h", "secret -h", "recover -h", "completion words -- install -"),
             *("config", "roots", "hosts", "holders", "services", "cluster", "partners", "policies", "auth-methods"),
             *("status", "forecast", "upgrade", "reload", "rotate -dry-run"),
-            *("cert web", "cert web -cert-out={new}.crt -key-out={new}.key", "sign web.csr"),
-            *("invite -service=web", "jwt web -audience=shop", "restore -dry-run first.snap"),
+            *("cert web -format=json", "invite -service=web", "jwt web -audience=shop"),
         ),
         frozenset(),
     ),
-    **dict.fromkeys(
-        ("partners string", "backup inspect first.snap", "tokens", "review"),
-        frozenset({"msgspec"}),
-    ),
+    **dict.fromkeys(("help commands", "tokens", "review"), frozenset({"msgspec"})),
     **dict.fromkeys(("doctor", "backup backup.snap"), _FOR_KEYS),  # in an admin shell, they derive the folder's key ID
-    **dict.fromkeys(("keygen", f"audit verify {_CONFIG} stopped/audit.log"), _FOR_KEYS),
     **dict.fromkeys(
-        (
-            *(f"init -out={{new}} ca1={LOOPBACK}", f"validate {_CONFIG}", "secret", "cluster https-ca"),
-            *("doctor -cert=web.crt", "doctor -csr=web.csr", "doctor -tls={service}"),
-        ),
+        ("connect ca roots", "cert web", "cert web -cert-out={new}.crt -key-out={new}.key", "sign web.csr"),
         _FOR_CERTIFICATES,
     ),
-    "workload -once -service=web -out={new}": _FOR_DAEMONS,
-    "recover export -config-file=stopped/agent.hcl -out={new}": _FOR_DAEMONS | {"pysyncobj"},
 }
+# These have no budget, and may load anything.
+OTHERS = (
+    *(f"init -out={{new}} ca1={LOOPBACK}", f"validate {_CONFIG}", "keygen", "secret", "cluster https-ca"),
+    *("partners string", "backup inspect first.snap", "restore -dry-run first.snap"),
+    *("doctor -cert=web.crt", "doctor -csr=web.csr", "doctor -tls={service}"),
+    f"audit verify {_CONFIG} stopped/audit.log",
+    "workload -once -service=web -out={new}",
+    "recover export -config-file=stopped/agent.hcl -out={new}",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +96,7 @@ class CommandSite:
 
 @contextmanager
 def command_site(directory: Path) -> Iterator[CommandSite]:
-    """Start the server and a service with a leaf, and write the files that ``COMMANDS`` read."""
+    """Start the server and a service with a leaf, and write the files that the commands read."""
     ports = dict(zip(("https", "http", "server", "forward", "service"), free_ports(5), strict=True))
     environ = {
         "PATH": os.defpath,

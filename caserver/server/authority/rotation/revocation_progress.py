@@ -13,6 +13,7 @@ from math import ceil
 
 from msgspec import Struct
 
+from caserver.common.holder_times import SETTLE
 from caserver.common.text.quoting import first_few
 from caserver.server.holders.census import Census
 from caserver.server.holders.evidence import Evidence, Timing, add_partners, weigh
@@ -26,7 +27,6 @@ from caserver.server.state.stored.holders import Course
 from caserver.server.state.stored.model import CAState, RootID, Stolen
 from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
 
-SETTLE = 7.0  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _NAMED_MAX = 5  # services with unknown holders
 _LOADED = {
     RevocationStep.ROTATE: "the new root",

@@ -17,8 +17,6 @@ from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.frame.style import styled
-from caserver.health.holders import AGENT_PAUSE
-from caserver.host.workload.commands import PAUSE
 from caserver.pki.certificates import key_id, load_certificate
 from tests.testkit.builders import mesh
 from tests.testkit.cli.older_revocations import DONE
@@ -260,10 +258,6 @@ def test_status_does_not_load_the_certificate_library(server):
 
     assert done.stdout.startswith("Healthy")
     assert not {"cryptography", "asyncio", "structlog"}.intersection(done.stderr.split())
-
-
-def test_the_estimate_of_a_revocation_uses_the_pause_of_the_agent():
-    assert AGENT_PAUSE == PAUSE
 
 
 @pytest.mark.parametrize(("words", "remedy"), [("doctor", "services"), ("connect ca doctor", "connect ca leaves")])

@@ -20,7 +20,7 @@ KEYS = "server.keys"
 
 # Modules outside keys/ that import the module ``keyring``, or a function that returns a ``Keyring``.
 KEYRING_USERS = {
-    "cli.programs.agent": "`keygen` prints a new secret",
+    "cli.programs.keygen": "prints a new secret",
     "cli.storage.audit": "verifies trails without a server",
     "cli.setup.init": "generates the secret of a new cluster, and derives its CA of HTTPS",
     "cli.setup.init_restore": "verifies a backup, and moves it from a former secret to the present one",
@@ -43,7 +43,9 @@ SECRET_READERS = {
     "cli.setup.install_wait": "builds the keyring for that CA",
     "cli.secret.secret_change": "edits the file",
     "cli.files.secret_files": "names the file in a remedy",
-    "cli.secret.secret_import": "names the file in its help",
+    "cli.secret.secret_import": "names the file in a remedy",
+    "cli.setup.commands": "names the file in its help",
+    "cli.secret.commands": "names the file in its help",
     "cli.secret.secret_seal": "replaces the file by its sealed or plain form",
     "cli.setup.uninstall": "removes the file",
     "server.config.agent_config": "asks only whether it is set",
