@@ -109,6 +109,18 @@ NAMES = {
     **dict.fromkeys(("cli.secret_change", "cli.secret_seal"), _moved("", "cli.secret.commands.", "COMMANDS")),
     **dict.fromkeys(("cli.audit", "cli.migrate"), _moved("", "cli.storage.commands.", "COMMANDS")),
     "cli.recover": _moved("", "cli.storage.commands.", "COMMANDS DATA_DIR WITHOUT_ACLS"),
+    "cli.acl": {
+        **_moved("", "cli.access.mode.", "COMMANDS"),
+        **_moved("", "cli.access.new_secrets.", "OUT undelivered"),
+        **_moved("", "cli.access.texts.", "metadata"),
+    },
+    "cli.login": _moved("", "cli.access.texts.", "labelled"),
+    "cli.management": {
+        "ANONYMOUS": "server.state.stored.acl.ANONYMOUS_ID",
+        "BUILTIN_POLICY": "server.state.stored.acl.MANAGEMENT_ID",
+        "HOST_METHOD": "server.state.stored.login.HOST_METHOD",
+    },
+    "cli.operator": _moved("", "cli.cluster.keyring.", "following hosts_text older_roots_text save_https_ca"),
     "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER Send"),
     "client.holder_health": {"AGENT_PAUSE": "common.holder_times.PAUSE"},
     "client.join_string": _moved("", "client.join_file.", "read_join"),

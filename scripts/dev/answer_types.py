@@ -41,7 +41,8 @@ def sources() -> dict[Path, str]:
     bodies = _documents(kind for route in ROUTES for kind in _alternatives(route.takes))
     modules = defaultdict(list)
     for document in sorted((answers | bodies).values(), key=lambda document: document.cls.__name__):
-        modules[_module(document)].append(_class(document, is_answer=document.cls in answers))
+        members = _members(document, is_answer=document.cls in answers, is_body=document.cls in bodies)
+        modules[_module(document)].append(_class(document, members))
     texts = {
         FOLDER / f"{name}.py": _file(f"Types of the documents in ``{name}``.", modules.keys() - {name}, classes)
         for name, classes in modules.items()
@@ -108,20 +109,22 @@ def _annotation(kind: inspect.Type, module: str = "", array: str = "list") -> st
     return parts or _PLAIN[type(kind)]
 
 
-def _class(document: inspect.StructType, *, is_answer: bool) -> str:
+def _class(document: inspect.StructType, members: Iterable[str]) -> str:
     summary = (document.cls.__doc__ or "JSON object.").partition("\n")[0]
-    members = "".join(f"    {member}\n" for member in _members(document, is_answer=is_answer))
-    return f'class {document.cls.__name__}(TypedDict):\n    """{summary}"""\n\n{members}'
+    lines = "".join(f"    {member}\n" for member in members)
+    return f'class {document.cls.__name__}(TypedDict):\n    """{summary}"""\n\n{lines}'
 
 
-def _members(document: inspect.StructType, *, is_answer: bool) -> Iterator[str]:
-    has_defaults = is_answer and not document.cls.__struct_config__.omit_defaults
+def _members(document: inspect.StructType, *, is_answer: bool, is_body: bool) -> Iterator[str]:
+    has_defaults = not is_body and not document.cls.__struct_config__.omit_defaults
     for field in document.fields:
         annotation = _annotation(field.type, _module(document), "list" if is_answer else "Sequence")
         may_be_unset = field.default is NODEFAULT and field.default_factory is NODEFAULT
         if field.required or (has_defaults and not may_be_unset):
             yield f"{field.encode_name}: {annotation}"
-        elif is_answer and field.default is None:  # left out instead of null
+        elif not is_answer:  # in a request, null counts as absent
+            yield f"{field.encode_name}: NotRequired[{annotation.removesuffix(' | None')} | None]"
+        elif field.default is None:  # left out instead of null
             yield f"{field.encode_name}: NotRequired[{annotation.removesuffix(' | None')}]"
         else:
             yield f"{field.encode_name}: NotRequired[{annotation}]"

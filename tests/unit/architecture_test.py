@@ -68,6 +68,7 @@ ROOMS = {
         "former_sentences",
         "join_string",
         "holder_times",
+        "host_times",
         "pod_times",
         "command_output",
         "programs",

@@ -8,42 +8,54 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
-from caserver.cli.access.acl import ACL
-from caserver.cli.access.management import (
-    ANONYMOUS,
-    HOST_METHOD,
-    is_management,
-    managing_policies,
-    read_access,
-    rights_of,
-)
+from caserver.cli.access.acl import ACL, as_body
+from caserver.cli.access.management import is_management, managing_policies, read_access, rights_of
+from caserver.cli.access.tokens import request_clone
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import api_flags, token_file
 from caserver.cli.files.out_files import warn_of_file
+from caserver.cli.frame.failures import Action, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
-from caserver.cli.frame.style import is_released
 from caserver.cli.printers.output import complain, format_flag
+from caserver.cli.printers.references import variable_name
 from caserver.cli.printers.results import conclude, narrate
 from caserver.client.client import variable
 from caserver.client.refusals import is_unknown_token
 from caserver.common.files import replacing
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.text_files import read_text
+from caserver.server.state.stored.acl import ANONYMOUS_ID
+from caserver.server.state.stored.login import HOST_METHOD
+
+if TYPE_CHECKING:
+    from caserver.common.answers.acl import TokenAnswer
 
 _ROUNDS = 10
 
 
-def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    """The new token has a file of its own until the old one is deleted, so an interruption loses neither."""
-    given = parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE")
-    if given and not (is_released() or token_file(parsed, environ)):  # the file has another token than the caller's
+def _given_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
+    return parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE")
+
+
+def _replace_own_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    if _given_file(parsed, environ) and not token_file(parsed, environ):  # the file has another token than the caller's
         raise UsageError(
             "this command replaces a token in a file, but you have set -token or CASERVER_HTTP_TOKEN; "
             "save the token in a file, and give that file with -token-file"
         )
+    replace_token(parsed, environ)
+
+
+def replace_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    """Replace the token in a file.
+
+    The new token has a file of its own until the old one is deleted, so an interruption loses neither.
+    """
+    given = _given_file(parsed, environ)
     if not given or not Path(given).is_file():
-        raise UsageError("give the regular file with the token in -token-file or CONSUL_HTTP_TOKEN_FILE")
+        raise UsageError(f"give the regular file with the token in -token-file or {variable_name('HTTP_TOKEN_FILE')}")
     path = Path(given).resolve()
     pending = path.with_name(f"{path.name}.next")
 
@@ -58,17 +70,18 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
         is_continued = new not in ("", old)
         if not is_continued:
             with replacing(pending, is_own=lambda data: data == path.read_bytes(), tell=warn_of_file) as file:
-                clone = using(path).call("Failed to create the new token", "PUT", "token", old, "clone", document={})
+                clone = request_clone(using(path), Action("create the new token"), old, {})
                 file.write(f"{clone['SecretID']}\n".encode())
             new = clone["AccessorID"]
         if old:
-            failure = (
-                f"The old token still works, and the new one is in {pending}. Correct this, and repeat the command"
+            failure = Phrase(
+                "The old token still works, and the new one is in {pending}. Correct this, and repeat the command",
+                pending=pending,
             )
-            using(pending).call(failure, "DELETE", "token", old)
+            using(pending).ask(failure, routes.DELETE_ACL_TOKEN_BY_ACCESSOR_ID.of(old))
         pending.replace(path)
     except OSError as exc:
-        raise CommandFailed(f"Cannot replace {given}: {exc}; correct that, and repeat the command") from exc
+        raise CommandFailed(f"Cannot replace {given}: {worded(exc)}; correct that, and repeat the command") from exc
     narrate(parsed, f"{given} has the new token {new}. The old one is deleted, so replace every copy of this file.")
     if is_continued:
         complain(
@@ -85,14 +98,14 @@ def _replace(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _accessor(acl: ACL) -> str:
     """Return the accessor ID of the caller; empty if its token is unknown."""
     try:
-        return str(acl.call("Error reading the token", "GET", "token", "self")["AccessorID"])
+        return acl.ask(Action("read the token"), routes.GET_ACL_TOKEN_SELF)["AccessorID"]
     except CommandFailed as exc:
         if is_unknown_token(exc.__cause__):
             return ""
         raise
 
 
-def _other_managers(acl: ACL, own: str) -> tuple[list[Any], set[str]]:
+def _other_managers(acl: ACL, own: str) -> tuple[list[TokenAnswer], set[str]]:
     """Return the management tokens other than ``own``, and the IDs of the policies that make one."""
     tokens, policies = read_access(acl)
     managing = managing_policies(policies)
@@ -111,16 +124,19 @@ def _delete_others(acl: ACL, own: str) -> list[str]:
             return deleted
         for each in others:
             name = each["AccessorID"]
-            if name == ANONYMOUS:  # it cannot be deleted
-                kept = [policy for policy in each["Policies"] if policy["ID"] not in managing]
-                acl.call(
-                    "Error changing the anonymous token", "PUT", "token", name, document={**each, "Policies": kept}
-                )
+            if name == ANONYMOUS_ID:  # it cannot be deleted
+                route = routes.PUT_ACL_TOKEN_BY_ACCESSOR_ID.of(name)
+                change = as_body(route, each)
+                change["Policies"] = [policy for policy in each["Policies"] if policy["ID"] not in managing]
+                acl.ask(Action("change the anonymous token"), route, body=change)
                 narrate(
                     acl.parsed, "Callers without a token had management permissions; these policies are detached now."
                 )
             else:
-                acl.call(f"Error deleting the management token {name}", "DELETE", "token", name)
+                acl.ask(
+                    Action("delete the management token {name}", name=name),
+                    routes.DELETE_ACL_TOKEN_BY_ACCESSOR_ID.of(name),
+                )
                 deleted.append(name)
                 narrate(
                     acl.parsed,
@@ -139,11 +155,12 @@ def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """A token keeps the services of its login, so it would outlive a binding rule or a key that a thief has added."""
     acl = ACL(replace(parsed, given={**parsed.given, "stale": False}), environ)
     own, deleted = _accessor(acl), Counter[str]()
-    logins = [each for each in acl.call("Failed to retrieve the token list", "GET", "tokens") if each.get("AuthMethod")]
+    logins = [each for each in acl.ask(Action("read the token list"), routes.GET_ACL_TOKENS) if each.get("AuthMethod")]
     for each in sorted(logins, key=lambda token: token["AuthMethod"] == HOST_METHOD):  # hosts may be thousands
         if (name := each["AccessorID"]) != own:  # a token cannot delete itself
-            acl.call(
-                f"Tokens of logins are left, so repeat the command. Error deleting {name}", "DELETE", "token", name
+            acl.ask(
+                Phrase("Tokens of logins are left, so repeat the command. Error deleting {name}", name=name),
+                routes.DELETE_ACL_TOKEN_BY_ACCESSOR_ID.of(name),
             )
             deleted[each["AuthMethod"]] += 1
     counts = (
@@ -158,6 +175,22 @@ def _delete_logins(parsed: Parsed, environ: Mapping[str, str]) -> None:
     conclude(parsed, {"Deleted": dict(deleted)})
 
 
+REPLACE = Command(
+    words="tokens replace",
+    description="Replace the token in your token file, and delete the old token. The new token has the same "
+    "permissions. The command needs acl:write. After an interruption, run it again.",
+    example="caserver tokens replace -token-file=cluster/management.token",
+    flags=api_flags(
+        Flag(
+            "delete-others",
+            "Also delete every other token with acl:write or operator:write, as after a theft or a restore. "
+            "This includes those of your own people and programs; `caserver review` lists them.",
+            takes=Takes.NOTHING,
+        ),
+        format_flag("text", "json"),
+    ),
+    run=_replace_own_token,
+)
 COMMANDS = (
     Command(
         words="tokens delete-logins",
@@ -168,20 +201,5 @@ COMMANDS = (
         flags=api_flags(format_flag("text", "json")),
         run=_delete_logins,
     ),
-    Command(
-        words="tokens replace",
-        description="Replace the token in your token file, and delete the old token. The new token has the same "
-        "permissions. The command needs acl:write. After an interruption, run it again.",
-        example="caserver tokens replace -token-file=cluster/management.token",
-        flags=api_flags(
-            Flag(
-                "delete-others",
-                "Also delete every other token with acl:write or operator:write, as after a theft or a restore. "
-                "This includes those of your own people and programs; `caserver review` lists them.",
-                takes=Takes.NOTHING,
-            ),
-            format_flag("text", "json"),
-        ),
-        run=_replace,
-    ),
+    REPLACE,
 )

@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
-from caserver.cli.access.acl import ACL, FORMAT, Document, acl_command, go_time
-from caserver.cli.access.login import labelled
+from typing import TYPE_CHECKING
+
+from caserver.cli.access.acl import ACL, FORMAT, acl_command
+from caserver.cli.access.texts import PLAIN, labelled
+from caserver.cli.calls import routes
+from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, UsageError
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.results import show_data
 
-
-def _bars(acl: ACL) -> list[Document]:
-    found: list[Document] = acl.call("Failed to retrieve the barred machines and subjects", "GET", "bars")
-    return found
+if TYPE_CHECKING:
+    from caserver.common.answers.hosts import BarAnswer, BarRequest
 
 
-def _title(bar: Document) -> str:
-    return str(bar["Name"] or bar["Principal"]["Value"])
+def _bars(acl: ACL) -> list[BarAnswer]:
+    return acl.ask(Action("read the barred machines and subjects"), routes.GET_ACL_BARS)
 
 
-def _details(bars: list[Document], _meta: bool) -> str:  # noqa: FBT001 - the signature that ``show`` expects
-    rows = ([("Name", each["Name"]), *each["Principal"].items(), ("Barred", go_time(each["BarTime"]))] for each in bars)
+def _title(bar: BarAnswer) -> str:
+    return bar["Name"] or bar["Principal"]["Value"]
+
+
+def _details(bars: list[BarAnswer], _meta: bool) -> str:  # noqa: FBT001 - the signature that ``show`` expects
+    rows = (
+        [("Name", each["Name"]), *each["Principal"].items(), ("Barred", PLAIN.time(each["BarTime"]))] for each in bars
+    )
     return "".join(f"{each['ID']}:\n{labelled(row, indent='   ')}" for each, row in zip(bars, rows, strict=True))
 
 
@@ -27,7 +35,7 @@ def _list_bars(acl: ACL) -> None:
     bars = _bars(acl)
     ids = short_ids(each["ID"] for each in bars)
 
-    def listing(found: list[Document]) -> Listing:
+    def listing(found: list[BarAnswer]) -> Listing:
         rows = (
             (_title(each), ids[each["ID"]], each["Principal"]["Issuer"], relative(each["BarTime"], acl.now))
             for each in found
@@ -43,17 +51,18 @@ def _add_bar(acl: ACL) -> None:
     method, value = acl.parsed.text("method"), acl.parsed.text("value")
     if not (method and value):
         raise UsageError("give -method and the value, as in: caserver barred add -method=google 4711")
-    acl.call("Failed to bar it", "PUT", "bar", document={"AuthMethod": method, "Value": value})
+    request: BarRequest = {"AuthMethod": method, "Value": value}
+    acl.ask(Action("bar it"), routes.PUT_ACL_BAR, body=request)
     show_data(
         acl.parsed,
-        {"AuthMethod": method, "Value": value, "Barred": True},
+        {**request, "Barred": True},
         lambda found: (
             f"Barred {found['Value']}. Its leaves stay valid; to end them, run: caserver revoke -service=NAME"
         ),
     )
 
 
-def _named(bars: list[Document], name: str) -> Document:
+def _named(bars: list[BarAnswer], name: str) -> BarAnswer:
     """Return the bar with this name, value or ID. A present bar comes before an ended one of the same name."""
     found = [each for each in bars if name.lower() == each["Name"].lower() or name == each["Principal"]["Value"]]
     found = found or [each for each in bars if len(name) >= SHORT_ID and each["ID"].startswith(name.lower())]
@@ -71,7 +80,7 @@ def _readmit(acl: ACL) -> None:
     if not (name := acl.parsed.text("name")):
         raise UsageError("give the name of the machine or subject, as `caserver barred` shows it")
     bar = _named(_bars(acl), name)
-    acl.call(f'Error readmitting "{name}"', "DELETE", "bar", bar["ID"])
+    acl.ask(Phrase('Error readmitting "{name}"', name=name), routes.DELETE_ACL_BAR_BY_ID.of(bar["ID"]))
     show_data(
         acl.parsed,
         {"ID": bar["ID"], "Name": _title(bar), "Readmitted": True},

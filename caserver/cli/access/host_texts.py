@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import datetime
+from typing import TYPE_CHECKING, Literal
 
-from caserver.cli.access.acl import Document, go_time
-from caserver.cli.access.login import labelled
-from caserver.cli.frame.style import is_released, respelled
+from caserver.cli.access.texts import AccessPrinter, labelled
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, relative, seconds_since, short_ids, span
 from caserver.cli.printers.output import counted
+from caserver.cli.printers.references import translated
+from caserver.common.host_times import SILENT_AFTER
 from caserver.common.text.quoting import first_few
 
-_SILENT_AFTER = 3600  # seconds without a login; the servers count silent hosts in the same way
+if TYPE_CHECKING:
+    from caserver.common.answers.hosts import HostAnswer
+
+Row = tuple[str, object]  # label and value
+
 # States and presences, with their meanings.
 _WORDS = {
     "failing": (Colour.BAD, "the workload agent of the host reports an error, or has a service without a grant."),
@@ -37,76 +41,91 @@ _WORDS = {
 }
 
 
-def leaf_names(host: Document) -> list[str]:
+def leaf_names(host: HostAnswer) -> list[str]:
     """Return the granted names and addresses, each as SERVICE=NAME."""
     return [*host.get("DNSNames", ()), *host.get("IPAddresses", ())]
 
 
-def last_login() -> str:
-    """Return the heading for the time of the last login."""
-    return "Last Proof" if is_released() else "Last Login"
+class HostPrinter(AccessPrinter):
+    """Words all details of a host."""
+
+    last_login = "Last Login"  # a label
+
+    def written(self, host: HostAnswer) -> str:
+        """Return a host as it is after a write."""
+        proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
+        return labelled(
+            [*_members(host, "ID", "Name", "JoinToken", "Join"), *self._rows(host), ("Also Allows", proxies)]
+        )
+
+    def hosts(self, hosts: Iterable[HostAnswer]) -> str:
+        """Return the long form of the list."""
+        return "".join(
+            f"{host['ID']}:\n{labelled([*_members(host, 'Name'), *self._rows(host)], indent='   ')}" for host in hosts
+        )
+
+    def details(self, host: HostAnswer, now: datetime | None) -> str:
+        """Return the text of ``hosts read``."""
+        return labelled([*_members(host, "Name", "ID"), ("State", _state(host, now) or "unknown"), *self._rows(host)])
+
+    def description(self, host: HostAnswer) -> Iterable[Row]:
+        """Yield the description, if there is one."""
+        if host["Description"]:
+            yield "Description", host["Description"]
+
+    def presence(self, host: HostAnswer) -> Iterable[Row]:
+        """Yield what the servers know about the agent and the programs of a host."""
+        if presence := host.get("Presence"):
+            yield "Presence", f"{presence} since {self.time(host['AwaySince'])}" if host.get("AwaySince") else presence
+        if services := host.get("Unverified"):
+            yield "Unverified", f"{', '.join(services)}: nobody has seen which roots the program uses"
+        if host.get("Ephemeral"):
+            yield "Ephemeral", "the host ends by itself when its last leaf has expired"
+
+    def _rows(self, host: HostAnswer) -> Iterator[Row]:
+        yield from self.description(host)
+        yield "Services", ", ".join(host["Services"])
+        if names := leaf_names(host):
+            yield "Leaf Names", ", ".join(names)
+        if host["Joined"]:
+            yield from self._contacts(host)
+            yield from self._problems(host)
+            return
+        yield "Join Until", self.time(host.get("ExpirationTime", ""))
+        if "Uses" in host:
+            yield "Uses Left", host["Uses"]
+
+    def _contacts(self, host: HostAnswer) -> Iterator[Row]:
+        yield self.last_login, self.time(host.get("LastProofTime", ""))
+        if "JoinedWith" in host:
+            yield "Joined With", host["JoinedWith"]
+        if "Principal" in host:
+            yield "Machine", host["Principal"]["Value"]
+        yield from self.presence(host)
+        if "KeptUntil" in host:
+            yield "Left, Ends", self.time(host["KeptUntil"])
+        machines = host.get("Machines", [])
+        for latest in machines[:1]:
+            yield from ((name, latest[name]) for name in ("Address", "Label", "Release") if latest[name])
+        for other in machines[1:]:
+            yield "Same Key On", f"{other['Address']} at {self.time(other['LastProofTime'])} {other['Label']}".rstrip()
+        if "LastContact" in host:
+            yield "Last Contact", self.time(host["LastContact"])
+
+    def _problems(self, host: HostAnswer) -> Iterator[Row]:
+        for problem in host.get("Problems", ()):
+            text = f"{problem['Service']}: {problem['Reason']}: {problem['Problem']}"
+            if problem["Risk"]:
+                text += f"; {problem['Risk']} (breaks by {self.time(problem['BreaksAt'] or '')})"
+            yield "Fails" if problem["IsFailing"] else "Behind", text
+            yield "Remedy", translated(problem["Remedy"])
 
 
-def _host_rows(host: Document) -> list[tuple[str, object]]:
-    rows: list[tuple[str, object]] = (
-        [("Description", host["Description"])] if host["Description"] or is_released() else []
-    )
-    rows.append(("Services", ", ".join(host["Services"])))
-    if names := leaf_names(host):
-        rows.append(("Leaf Names", ", ".join(names)))
-    if not host["Joined"]:
-        rows.append(("Join Until", go_time(host.get("ExpirationTime", ""))))
-        return [*rows, ("Uses Left", host["Uses"])] if "Uses" in host else rows
-    rows.append((last_login(), go_time(host.get("LastProofTime", ""))))
-    rows += [("Joined With", host["JoinedWith"])] if "JoinedWith" in host else []
-    rows += [("Machine", host["Principal"]["Value"])] if "Principal" in host else []
-    rows += [] if is_released() else _presence_rows(host)
-    rows += [("Left, Ends", go_time(host["KeptUntil"]))] if "KeptUntil" in host else []
-    machines = host.get("Machines", [])
-    for each in machines[:1]:
-        rows += [(name, each[name]) for name in ("Address", "Label", "Release") if each[name]]
-    for each in machines[1:]:
-        rows.append(("Same Key On", f"{each['Address']} at {go_time(each['LastProofTime'])} {each['Label']}".rstrip()))
-    rows += [("Last Contact", go_time(host["LastContact"]))] if "LastContact" in host else []
-    for each in host.get("Problems", ()):
-        risk = f"; {each['Risk']} (breaks by {go_time(each['BreaksAt'])})" if each["Risk"] else ""
-        text = f"{each['Service']}: {each['Reason']}: {each['Problem']}{risk}"
-        rows += [("Fails" if each["IsFailing"] else "Behind", text), ("Remedy", respelled(each["Remedy"], sys.stdout))]
-    return rows
-
-
-def _members(host: Document, *names: str) -> list[tuple[str, object]]:
+def _members(host: HostAnswer, *names: Literal["ID", "Name", "JoinToken", "Join"]) -> list[Row]:
     return [(name, host[name]) for name in names if name in host]
 
 
-def host_text(host: Document, _meta: bool) -> str:  # noqa: FBT001 - the signature that ``show`` expects
-    """Return a host as it is after a write."""
-    proxies = ", ".join(f"{service}-sidecar-proxy" for service in host["Services"])
-    return labelled([*_members(host, "ID", "Name", "JoinToken", "Join"), *_host_rows(host), ("Also Allows", proxies)])
-
-
-def hosts_text(hosts: Iterable[Document], _meta: bool) -> str:  # noqa: FBT001
-    """Return the long form of the list."""
-    return "".join(
-        f"{each['ID']}:\n{labelled([*_members(each, 'Name'), *_host_rows(each)], indent='   ')}" for each in hosts
-    )
-
-
-def _presence_rows(host: Document) -> Iterator[tuple[str, object]]:
-    if presence := host.get("Presence"):
-        yield "Presence", f"{presence} since {go_time(host['AwaySince'])}" if host.get("AwaySince") else presence
-    if services := host.get("Unverified"):
-        yield "Unverified", f"{', '.join(services)}: nobody has seen which roots the program uses"
-    if host.get("Ephemeral"):
-        yield "Ephemeral", "the host ends by itself when its last leaf has expired"
-
-
-def host_details(host: Document, now: datetime | None) -> str:
-    """Return the text of ``hosts read``."""
-    return labelled([*_members(host, "Name", "ID"), ("State", _state(host, now) or "unknown"), *_host_rows(host)])
-
-
-def _state(host: Document, now: datetime | None) -> str:
+def _state(host: HostAnswer, now: datetime | None) -> str:
     """Return the worst problem of a host in a word. Without contact and without a known problem, it is empty."""
     if not host["Joined"]:
         has_expired = (seconds_since(host.get("ExpirationTime"), now) or 0) > 0
@@ -116,7 +135,7 @@ def _state(host: Document, now: datetime | None) -> str:
         "left": "KeptUntil" in host,
         "failing": any(problem["IsFailing"] for problem in host.get("Problems", ())),
         "cloned": len(host.get("Machines", ())) > 1,
-        "silent": host.get("Presence", "unknown") == "unknown" and silence > _SILENT_AFTER,
+        "silent": host.get("Presence", "unknown") == "unknown" and silence > SILENT_AFTER,
         "behind": bool(host.get("Problems")),
         "waiting": host.get("LacksLeaf", False),
         "ok": host.get("Presence", "connected") == "connected",
@@ -124,7 +143,7 @@ def _state(host: Document, now: datetime | None) -> str:
     return next((state for state, is_so in applies.items() if is_so), "")
 
 
-def _counted_as(host: Document, now: datetime | None) -> str:
+def _counted_as(host: HostAnswer, now: datetime | None) -> str:
     """Return the presence of a host that ends by itself and needs no line of its own; empty for any other host."""
     state = _state(host, now)
     if state == "left":
@@ -137,14 +156,14 @@ def _painted(word: str) -> str:
     return paint(word, _WORDS[word][0]) if word in _WORDS else word
 
 
-def _contact(host: Document, now: datetime | None) -> str:
+def _contact(host: HostAnswer, now: datetime | None) -> str:
     if "Presence" not in host:
         return relative(host.get("LastContact") or host.get("LastProofTime"), now)
     seconds = seconds_since(host.get("AwaySince"), now)
     return _painted(host["Presence"]) + ("" if seconds is None else f" for {span(max(seconds, 0))}")
 
 
-def host_listing(hosts: list[Document], now: datetime | None, *, lists_all: bool) -> Listing:
+def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bool) -> Listing:
     """Return one line for each host, failing ones first. Machines that have vanished or left are only counted."""
     ids = short_ids(host["ID"] for host in hosts)
     failing: list[tuple[str, ...]] = []
@@ -183,7 +202,7 @@ def _counts(unlisted: Counter[str]) -> Iterator[str]:
         yield "Such hosts end with their leaves. To list them, as after a theft, run: caserver hosts -all"
 
 
-def _unverified(hosts: list[Document]) -> Iterator[str]:
+def _unverified(hosts: list[HostAnswer]) -> Iterator[str]:
     """The state "ok" must not claim more than was seen."""
     unseen = (host for host in hosts if host.get("Unverified") and host.get("Presence") == "connected")
     if names := sorted(host.get("Name") or host["ID"] for host in unseen):

@@ -3,18 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
+from typing import TYPE_CHECKING
 
-from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, Document, acl_command, contents, metadata
+from caserver.cli.access.acl import (
+    ACL,
+    DESCRIPTION,
+    FORMAT,
+    NAME_MISSING,
+    Collection,
+    acl_command,
+    as_body,
+    contents,
+    full_id,
+)
+from caserver.cli.access.texts import PLAIN, AccessPrinter, metadata
+from caserver.cli.calls import routes
+from caserver.cli.frame.failures import Action, ActionByID, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, short_ids
 
+if TYPE_CHECKING:
+    from caserver.common.answers.acl import PolicyAnswer, PolicyChange
 
-def _policy_text(policy: Document, meta: bool) -> str:  # noqa: FBT001
+
+POLICIES = Collection("policy", "policies", routes.DELETE_ACL_POLICY_BY_ID, ActionByID)
+
+
+def _policy_text(policy: PolicyAnswer, meta: bool) -> str:  # noqa: FBT001
     rows = [("ID", policy.get("ID", "")), ("Name", policy.get("Name", "")), *_policy_rows(policy, meta=meta)]
     return "".join(f"{name + ':':<14}{value}\n" for name, value in rows) + f"Rules:\n{policy.get('Rules', '')}"
 
 
-def _policies_text(policies: Iterable[Document], meta: bool) -> str:  # noqa: FBT001
+def _policies_text(policies: Iterable[PolicyAnswer], meta: bool) -> str:  # noqa: FBT001
     lines = []
     for each in policies:
         rows = [("ID", each.get("ID", "")), *_policy_rows(each, meta=meta)]
@@ -22,7 +43,7 @@ def _policies_text(policies: Iterable[Document], meta: bool) -> str:  # noqa: FB
     return "\n".join(lines)
 
 
-def _policy_rows(policy: Document, *, meta: bool) -> list[tuple[str, str]]:
+def _policy_rows(policy: PolicyAnswer, *, meta: bool) -> list[tuple[str, str]]:
     datacenters = ", ".join(policy.get("Datacenters") or ())
     return [
         ("Description", policy.get("Description", "")),
@@ -31,7 +52,7 @@ def _policy_rows(policy: Document, *, meta: bool) -> list[tuple[str, str]]:
     ]
 
 
-def _listing(policies: list[Document]) -> Listing:
+def _listing(policies: list[PolicyAnswer]) -> Listing:
     ids = short_ids(each["ID"] for each in policies)
     return Listing(
         ("Name", "ID", "Description"),
@@ -44,43 +65,72 @@ def _listing(policies: list[Document]) -> Listing:
 def _create_policy(acl: ACL) -> None:
     name = acl.parsed.text("name")
     if not name:
-        raise CommandFailed("Missing require '-name' flag")
-    document: Document = {
+        raise CommandFailed(NAME_MISSING)
+    document: PolicyChange = {
         "Name": name,
         "Description": acl.parsed.text("description"),
         "Rules": contents(acl.parsed.text("rules")),
         "Datacenters": acl.parsed.texts("valid-datacenter") or None,
     }
-    acl.show(acl.call("Failed to create new policy", "PUT", "policy", document=document), _policy_text)
+    acl.show(acl.ask(Action("create new policy"), routes.PUT_ACL_POLICY, body=document), _policy_text)
+
+
+def full_policy_id(acl: ACL, action: Phrase, prefix: str) -> str:
+    """Return the ID of the only policy whose ID begins with ``prefix``."""
+    return full_id(
+        action, POLICIES, prefix, lambda: (policy["ID"] for policy in acl.ask(action, routes.GET_ACL_POLICIES))
+    )
+
+
+def _policy_id(acl: ACL) -> str:
+    """Return the ID of the policy that -id or -name names."""
+    action = Action("find the policy")
+    if given := acl.parsed.text("id"):
+        return full_policy_id(acl, action, given)
+    if not (name := acl.parsed.text("name")):
+        raise CommandFailed("Must specify either the -id or -name parameters")
+    for policy in acl.ask(action, routes.GET_ACL_POLICIES):
+        if policy["Name"] == name:
+            return policy["ID"]
+    raise ActionFailed(action, f"No such policy with name {name}")
+
+
+def _policy(acl: ACL, policy_id: str) -> PolicyAnswer:
+    return acl.ask(
+        ActionByID('read policy "{policy_id}"', policy_id=policy_id), routes.GET_ACL_POLICY_BY_ID.of(policy_id)
+    )
 
 
 def _read_policy(acl: ACL) -> None:
-    policy_id = acl.policy_id()
-    acl.show(acl.call(f'Error reading policy "{policy_id}"', "GET", "policy", policy_id), _policy_text)
+    acl.show(_policy(acl, _policy_id(acl)), _policy_text)
 
 
 def _update_policy(acl: ACL) -> None:
-    policy_id, given = acl.policy_id(), acl.parsed.given
-    policy: Document = {}
-    if not acl.parsed.switch("no-merge"):
-        policy = acl.call(f'Error reading policy "{policy_id}"', "GET", "policy", policy_id)
-    document: Document = {
+    parsed = acl.parsed
+    policy_id = _policy_id(acl)
+    route = routes.PUT_ACL_POLICY_BY_ID.of(policy_id)
+    kept: PolicyChange = {}
+    if not parsed.switch("no-merge"):
+        kept = as_body(route, _policy(acl, policy_id))
+    change: PolicyChange = {
         "ID": policy_id,
-        "Name": given.get("name", policy.get("Name")),
-        "Description": given.get("description", policy.get("Description")),
-        "Rules": contents(acl.parsed.text("rules")) if "rules" in given else policy.get("Rules"),
-        "Datacenters": given.get("valid-datacenter", policy.get("Datacenters")),
+        "Name": parsed.text("name") if "name" in parsed.given else kept.get("Name"),
+        "Description": parsed.text("description") if "description" in parsed.given else kept.get("Description"),
+        "Rules": contents(parsed.text("rules")) if "rules" in parsed.given else kept.get("Rules"),
+        "Datacenters": parsed.texts("valid-datacenter") or kept.get("Datacenters"),
     }
-    changed = acl.call(f'Error updating policy "{policy_id}"', "PUT", "policy", policy_id, document=document)
+    changed = acl.ask(ActionByID('update policy "{policy_id}"', policy_id=policy_id), route, body=change)
     acl.show(changed, _policy_text, done="Policy updated successfully")
 
 
-def _delete_policy(acl: ACL) -> None:
-    acl.delete("policy", acl.policy_id())
+def delete_policy(acl: ACL, printer: AccessPrinter) -> None:
+    """Delete the policy that the flags name."""
+    policy_id = _policy_id(acl)
+    acl.delete(POLICIES, policy_id, printer, is_missing=acl.is_missing(routes.GET_ACL_POLICY_BY_ID.of(policy_id)))
 
 
 def _list_policies(acl: ACL) -> None:
-    acl.show_list(acl.call("Failed to retrieve the policy list", "GET", "policies"), _policies_text, _listing)
+    acl.show_list(acl.ask(Action("read the policy list"), routes.GET_ACL_POLICIES), _policies_text, _listing)
 
 
 _POLICY_ID = (
@@ -109,7 +159,7 @@ COMMANDS = (
         "policies delete",
         "Delete a policy. Tokens with this policy lose its permissions.",
         "policies delete web",
-        _delete_policy,
+        partial(delete_policy, printer=PLAIN),
         *_POLICY_ID,
         FORMAT[0],
         subject=_POLICY,

@@ -14,6 +14,7 @@ from typing import Any
 
 from caserver.cli.access import review_rows
 from caserver.cli.access.acl import ACL
+from caserver.cli.access.auth_methods import read_method
 from caserver.cli.access.management import read_access
 from caserver.cli.access.review_rows import LOGINS, MANAGEMENT, Row
 from caserver.cli.ca.checkup import Checkup
@@ -134,7 +135,7 @@ def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[
 
     def methods() -> Iterator[Row]:
         for each in get("/v1/acl/auth-methods"):
-            yield review_rows.method_row(acl.read("auth method", each["Name"], by="name"))
+            yield review_rows.method_row(read_method(acl, each["Name"]))
 
     def access() -> Iterator[Row]:
         return review_rows.access_rows(*read_access(acl), own=get("/v1/acl/token/self")["AccessorID"])

@@ -13,15 +13,14 @@ from hashlib import sha256
 from typing import Any
 
 from caserver.cli.access.management import (
-    ANONYMOUS,
-    BUILTIN_POLICY,
-    HOST_METHOD,
     is_management,
     managing_policies,
     permissions,
     rights_of,
 )
 from caserver.cli.ca.partner_sources import fingerprints, source_lines
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from caserver.server.state.stored.login import HOST_METHOD
 
 MANAGEMENT = "management-token"
 LOGINS = "logins"
@@ -58,7 +57,7 @@ def access_rows(tokens: list[Any], policies: list[Any], own: str) -> Iterator[Ro
     for each in policies:
         rules = permissions(each)
         facts = f"{each['Name']}: {'unreadable rules' if rules is None else ', '.join(rules) or 'no rules'}"
-        yield Row("policy", each["ID"], facts, each, is_routine=each["ID"] == BUILTIN_POLICY)
+        yield Row("policy", each["ID"], facts, each, is_routine=each["ID"] == MANAGEMENT_ID)
 
 
 def _is_plain_login(token: Any) -> bool:
@@ -73,7 +72,7 @@ def _is_plain_login(token: Any) -> bool:
 
 def _token(token: Any, kind: str, own: str) -> Row:
     name, rights = token["AccessorID"], rights_of(token)
-    notes = {own: "YOURS", ANONYMOUS: "EVERY CALLER WITHOUT A TOKEN"}.get(name, token["CreateTime"])
+    notes = {own: "YOURS", ANONYMOUS_ID: "EVERY CALLER WITHOUT A TOKEN"}.get(name, token["CreateTime"])
     login = f", login by {token['AuthMethod']}" if token.get("AuthMethod") else ""
     return Row(
         kind,
@@ -83,7 +82,7 @@ def _token(token: Any, kind: str, own: str) -> Row:
         description=token["Description"],
         created=token["CreateTime"],
         edits=(f"token/{name}", *(f"policy/{each['ID']}" for each in token.get("Policies", ()))),
-        is_routine=name == ANONYMOUS and not rights,
+        is_routine=name == ANONYMOUS_ID and not rights,
     )
 
 

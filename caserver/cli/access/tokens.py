@@ -2,35 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
-from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, OUT, Document, acl_command, token_text
-from caserver.cli.access.management import (
-    ANONYMOUS,
-    BUILTIN_POLICY,
-    HOST_METHOD,
-    is_management,
-    managing_policies,
-    rights_of,
-)
+from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, ID_MISSING, Collection, acl_command, as_body, full_id
+from caserver.cli.access.management import is_management, managing_policies, rights_of
+from caserver.cli.access.new_secrets import OUT, show_secret
+from caserver.cli.access.policies import full_policy_id
+from caserver.cli.access.texts import PLAIN, AccessPrinter
+from caserver.cli.access.token_files import deliver_token, new_token, token_with_secret
+from caserver.cli.calls import routes
+from caserver.cli.frame.failures import Action, ActionByID, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.output import counted
+from caserver.cli.printers.references import command_name
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from caserver.server.state.stored.login import HOST_METHOD
+
+if TYPE_CHECKING:
+    from caserver.common.answers.acl import PolicyLink, TokenAnswer, TokenChange, TokenService
 
 
-def _tokens_text(tokens: Iterable[Document], meta: bool) -> str:  # noqa: FBT001
-    return "\n".join(token_text(each, meta) for each in tokens)
+TOKENS = Collection("token", "tokens", routes.DELETE_ACL_TOKEN_BY_ACCESSOR_ID, ActionByID)
 
 
-def _listing(acl: ACL, tokens: list[Document]) -> Listing:
+def _listing(acl: ACL, tokens: list[TokenAnswer]) -> Listing:
     """Put the management tokens first, and only count the tokens of logins: they are many, and renew themselves."""
     now, ids = acl.now, short_ids(each["AccessorID"] for each in tokens)
-    linked = {policy["ID"] for each in tokens for policy in each.get("Policies", ())} - {BUILTIN_POLICY}
-    managing = managing_policies([acl.call("Error reading a policy", "GET", "policy", each) for each in linked])
-    kinds: dict[str, list[Document]] = {"management": [], "other": [], "anonymous": [], "login": [], "host": []}
+    linked = {policy["ID"] for each in tokens for policy in each.get("Policies", ())} - {MANAGEMENT_ID}
+    managing = managing_policies(
+        [acl.ask(Action("read a policy"), routes.GET_ACL_POLICY_BY_ID.of(each)) for each in linked]
+    )
+    kinds: dict[str, list[TokenAnswer]] = {"management": [], "other": [], "anonymous": [], "login": [], "host": []}
     for each in tokens:
         kinds["management" if is_management(each, managing) else _kind(each)].append(each)
     hidden = {} if acl.parsed.switch("all") else {kind: len(kinds.pop(kind)) for kind in ("host", "login")}
@@ -57,20 +63,19 @@ def _listing(acl: ACL, tokens: list[Document]) -> Listing:
     )
 
 
-def _kind(token: Document) -> str:
+def _kind(token: TokenAnswer) -> str:
     if method := token.get("AuthMethod"):
         return "host" if method == HOST_METHOD else "login"
-    return "anonymous" if token["AccessorID"] == ANONYMOUS else "other"
+    return "anonymous" if token["AccessorID"] == ANONYMOUS_ID else "other"
 
 
-def _create_token(acl: ACL) -> None:
+def create_token(acl: ACL, printer: AccessPrinter) -> None:
+    """Create a token with the permissions in the flags."""
     parsed = acl.parsed
     policies, identities = _policy_links(acl, ""), _identities(acl, "")
     if not policies and not identities:
-        raise CommandFailed(
-            "Cannot create a token without specifying -policy-name, -policy-id, or -service-identity at least once"
-        )
-    document: Document = {
+        raise CommandFailed(Phrase("A token needs permissions: give -policy-name, -policy-id or -service-identity"))
+    document: TokenChange = {
         "AccessorID": parsed.text("accessor"),
         "SecretID": parsed.text("secret"),
         "Description": parsed.text("description"),
@@ -80,67 +85,129 @@ def _create_token(acl: ACL) -> None:
     }
     if lifetime := parsed.text("expires-ttl"):
         document["ExpirationTTL"] = lifetime
-    acl.create(
-        lambda: acl.call("Failed to create new token", "PUT", "token", document=document), token_text, "SecretID"
+    deliver_token(acl, lambda: acl.ask(Action("create new token"), routes.PUT_ACL_TOKEN, body=document), printer)
+
+
+def _token_id(acl: ACL, missing: Phrase | str = ID_MISSING) -> str:
+    """Return the accessor ID that the flags name; CommandFailed with ``missing`` if they name none."""
+    given = acl.parsed.text("id") or acl.parsed.text("accessor-id")
+    if not given:
+        raise CommandFailed(missing)
+    action = Action("find the token")
+    return full_id(
+        action, TOKENS, given, lambda: (token["AccessorID"] for token in acl.ask(action, routes.GET_ACL_TOKENS))
     )
 
 
-def _read_token(acl: ACL) -> None:
+def read_token(acl: ACL, printer: AccessPrinter) -> None:
+    """Show one token."""
     if acl.parsed.switch("self"):
-        acl.show(acl.call("Error reading token", "GET", "token", "self"), token_text)
+        acl.show(acl.ask(Action("read token"), routes.GET_ACL_TOKEN_SELF), printer.token)
         return
-    accessor_id = acl.token_id("Must specify the -id parameter")
-    acl.show(acl.call(f'Error reading token "{accessor_id}"', "GET", "token", accessor_id), token_text)
+    accessor_id = _token_id(acl)
+    acl.show(
+        acl.ask(
+            ActionByID('read token "{accessor_id}"', accessor_id=accessor_id),
+            routes.GET_ACL_TOKEN_BY_ACCESSOR_ID.of(accessor_id),
+        ),
+        printer.token,
+    )
 
 
-def _update_token(acl: ACL) -> None:
-    accessor_id = acl.token_id("Cannot update a token without specifying the -id parameter")
-    token: Document = acl.call("Error when retrieving current token", "GET", "token", accessor_id)
-    token["Description"] = acl.parsed.text("description") or token.get("Description", "")
-    given, appended = _policy_links(acl, ""), _policy_links(acl, "append-")
+def update_token(acl: ACL, printer: AccessPrinter) -> None:
+    """Change the members that the flags give."""
+    accessor_id = _token_id(acl, "Cannot update a token without specifying the -id parameter")
+    route = routes.PUT_ACL_TOKEN_BY_ACCESSOR_ID.of(accessor_id)
+    known = acl.ask(ActionByID("read current token"), routes.GET_ACL_TOKEN_BY_ACCESSOR_ID.of(accessor_id))
+    change = as_body(route, known)
+    change["Description"] = acl.parsed.text("description") or known.get("Description", "")
+    change["Policies"] = _updated_policies(acl, known.get("Policies") or [])
+    change["ServiceIdentities"] = _updated_identities(acl, known.get("ServiceIdentities") or [])
+    changed = acl.ask(Action("update token {accessor_id}", accessor_id=accessor_id), route, body=change)
+    acl.show(changed, printer.token, done="Token updated successfully.")
+
+
+def _updated_policies(acl: ACL, present: list[PolicyLink]) -> list[PolicyLink]:
+    given = _policy_links(acl, "")
+    appended = _policy_links(acl, "append-")
     if given and appended:
         raise CommandFailed("Cannot combine the use of policy-id/policy-name flags with append- variants.")
-    keeps = not given or acl.parsed.switch("merge-policies")
-    token["Policies"] = [*((token.get("Policies") or []) if keeps else []), *given, *appended]
-    given, appended = _identities(acl, ""), _identities(acl, "append-")
-    keeps = not given or bool(appended) or acl.parsed.switch("merge-service-identities")
-    identities = [*((token.get("ServiceIdentities") or []) if keeps else []), *given, *appended]
-    token["ServiceIdentities"] = list({each["ServiceName"]: each for each in identities}.values())
-    changed = acl.call(f"Failed to update token {accessor_id}", "PUT", "token", accessor_id, document=token)
-    acl.show(changed, token_text, done="Token updated successfully.")
+    if given and not acl.parsed.switch("merge-policies"):
+        return given
+    return [*present, *given, *appended]
 
 
-def _clone_token(acl: ACL) -> None:
-    accessor_id = acl.token_id("Cannot clone a token without specifying the -id parameter")
-    document = {"Description": acl.parsed.text("description")}
-    token = acl.call("Failed to clone token", "PUT", "token", accessor_id, "clone", document=document)
-    acl.show_secret(token, token_text, done="Token cloned successfully.")
+def _updated_identities(acl: ACL, present: list[TokenService]) -> list[TokenService]:
+    given = _identities(acl, "")
+    appended = _identities(acl, "append-")
+    if given and not appended and not acl.parsed.switch("merge-service-identities"):
+        present = []
+    return list({service["ServiceName"]: service for service in (*present, *given, *appended)}.values())
 
 
-def _delete_token(acl: ACL) -> None:
-    acl.delete("token", acl.token_id("Must specify the -id parameter"))
+def request_clone(acl: ACL, action: Action, accessor_id: str, change: TokenChange) -> TokenAnswer:
+    """Create a token with the permissions of another one."""
+    route = routes.PUT_ACL_TOKEN_BY_ACCESSOR_ID.of(accessor_id)
+    return acl.ask(action, replace(route, path=f"{route.path}/clone"), body=change)
 
 
-def _list_tokens(acl: ACL) -> None:
-    acl.show_list(acl.call("Failed to retrieve the token list", "GET", "tokens"), _tokens_text, partial(_listing, acl))
+def clone_token(acl: ACL, printer: AccessPrinter) -> None:
+    """Copy a token, and print the new secret."""
+    accessor_id = _token_id(acl, "Cannot clone a token without specifying the -id parameter")
+    token = request_clone(acl, ActionByID("clone token"), accessor_id, {"Description": acl.parsed.text("description")})
+    show_secret(acl, new_token(acl.parsed, acl.environ, token), printer.token, done="Token cloned successfully.")
 
 
-def _policy_links(acl: ACL, prefix: str) -> list[Document]:
+def delete_token(acl: ACL, printer: AccessPrinter) -> None:
+    """Delete the token that the flags name."""
+    accessor_id = _token_id(acl)
+    is_missing = acl.is_missing(routes.GET_ACL_TOKEN_BY_ACCESSOR_ID.of(accessor_id))
+    if is_missing:
+        _refuse_secret(acl, accessor_id)
+    acl.delete(TOKENS, accessor_id, printer, is_missing=is_missing)
+
+
+def _refuse_secret(acl: ACL, given: str) -> None:
+    """CommandFailed if ``given`` is the secret of a token, which the deletion would not touch."""
+    try:
+        token = token_with_secret(acl.parsed, acl.environ, given)
+    except CommandFailed:
+        return
+    if token is not None:
+        command = f"{command_name('tokens delete')} -id={token.get('AccessorID')}"
+        raise CommandFailed(f"Nothing was deleted: this is the secret of a token, not its accessor ID. Run: {command}")
+
+
+def list_tokens(acl: ACL, printer: AccessPrinter) -> None:
+    """Show all tokens."""
+    acl.show_list(
+        acl.ask(Action("read the token list"), routes.GET_ACL_TOKENS),
+        lambda tokens, meta: "\n".join(printer.token(token, meta) for token in tokens),
+        partial(_listing, acl),
+    )
+
+
+def _policy_links(acl: ACL, prefix: str) -> list[PolicyLink]:
     """Return the policies in the flags ``-policy-name`` and ``-policy-id``, whose names may have a prefix."""
-    named: list[Document] = [{"Name": each} for each in acl.parsed.texts(f"{prefix}policy-name")]
-    ids = acl.parsed.texts(f"{prefix}policy-id")
-    return named + [{"ID": acl.full_id(f"Error resolving policy ID {each}", "policy", each)} for each in ids]
+    links: list[PolicyLink] = [{"Name": name} for name in acl.parsed.texts(f"{prefix}policy-name")]
+    for given in acl.parsed.texts(f"{prefix}policy-id"):
+        action = Action("resolve policy ID {prefix}", prefix=given)
+        links.append({"ID": full_policy_id(acl, action, given)})
+    return links
 
 
-def _identities(acl: ACL, prefix: str) -> list[Document]:
+def _identities(acl: ACL, prefix: str) -> list[TokenService]:
     """Return the service identities, written ``SERVICENAME`` or ``SERVICENAME:DATACENTER1,DATACENTER2``."""
-    found: list[Document] = []
+    found: list[TokenService] = []
     for text in acl.parsed.texts(f"{prefix}service-identity"):
         name, colon, datacenters = text.partition(":")
         if not name or (colon and not datacenters):
             expected = "SERVICENAME or SERVICENAME:DATACENTER1,..."
             raise CommandFailed(f"Malformed -service-identity argument: expected {expected}")
-        found.append({"ServiceName": name} | ({"Datacenters": datacenters.split(",")} if colon else {}))
+        service: TokenService = {"ServiceName": name}
+        if colon:
+            service["Datacenters"] = datacenters.split(",")
+        found.append(service)
     return found
 
 
@@ -165,7 +232,7 @@ COMMANDS = (
         "tokens clone",
         "Create a token with the same permissions as another one.",
         "tokens clone b6b856da",
-        _clone_token,
+        partial(clone_token, printer=PLAIN),
         *_TOKEN_ID,
         DESCRIPTION,
         *FORMAT,
@@ -175,7 +242,7 @@ COMMANDS = (
         "tokens create",
         "Create a token. Its secret is shown only once.",
         "tokens create -description=web -policy-name=web",
-        _create_token,
+        partial(create_token, printer=PLAIN),
         Flag("accessor", "Accessor ID for the token, a UUID. The default is a new one.", kind=Kind.WORD),
         Flag(
             "secret", "Secret ID for the token, a UUID. Other users can see it in the process list.", kind=Kind.SECRET
@@ -191,7 +258,7 @@ COMMANDS = (
         "tokens delete",
         "Delete a token. An unknown ID is only a warning, so you can repeat the command.",
         "tokens delete b6b856da",
-        _delete_token,
+        partial(delete_token, printer=PLAIN),
         *_TOKEN_ID,
         FORMAT[0],
         subject=_TOKEN,
@@ -200,7 +267,7 @@ COMMANDS = (
         "tokens",
         "List the tokens without their secrets.",
         "tokens",
-        _list_tokens,
+        partial(list_tokens, printer=PLAIN),
         Flag("all", "Also list the tokens of hosts and logins.", Takes.NOTHING, is_released=False),
         DETAILED,
         *FORMAT,
@@ -209,7 +276,7 @@ COMMANDS = (
         "tokens read",
         "Show a token without its secret.",
         "tokens read -self",
-        _read_token,
+        partial(read_token, printer=PLAIN),
         *_TOKEN_ID,
         Flag("self", "Show the token of this request.", takes=Takes.NOTHING),
         *FORMAT,
@@ -219,7 +286,7 @@ COMMANDS = (
         "tokens update",
         "Change a token. Fields without a flag stay as they are.",
         "tokens update b6b856da -append-policy-name=db",
-        _update_token,
+        partial(update_token, printer=PLAIN),
         *_TOKEN_ID,
         DESCRIPTION,
         *_TOKEN_LINKS,

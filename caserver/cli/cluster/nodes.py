@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.printers.output import format_flag, show, table
 from caserver.common.net.host_port import host_port
+
+if TYPE_CHECKING:
+    from caserver.common.answers.servers import Member
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _EXIT_NONE = 2  # Consul's exit code if no member has the wanted status
@@ -19,9 +24,9 @@ def _members(parsed: Parsed, environ: Mapping[str, str]) -> int:
     try:
         wanted = re.compile(parsed.text("status"))
     except re.error as exc:
-        raise UsageError(f"Failed to compile status regexp: {exc}") from exc
+        raise UsageError(worded(exc, Action("compile status regexp"))) from exc
     scope = {"wan": "1"} if parsed.switch("wan") else {"segment": "_all"}
-    found = API(parsed, environ).get("Error retrieving members", "/v1/agent/members", **scope)
+    found = API(parsed, environ).ask(Action("read members"), routes.GET_AGENT_MEMBERS, query=scope)
     members = sorted(
         (each for each in found if wanted.match(_status(each))), key=lambda each: str(each.get("Name", ""))
     )
@@ -31,11 +36,11 @@ def _members(parsed: Parsed, environ: Mapping[str, str]) -> int:
     return 0
 
 
-def _status(member: Any) -> str:
+def _status(member: Member) -> str:
     return _STATUS.get(member.get("Status"), "unknown")
 
 
-def _plain(members: list[Any]) -> list[list[str]]:
+def _plain(members: list[Member]) -> list[list[str]]:
     rows = [["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Segment"]]
     for member in members:
         tags = member.get("Tags") or {}
@@ -46,7 +51,7 @@ def _plain(members: list[Any]) -> list[list[str]]:
     return _with_releases(rows, [member.get("Tags") or {} for member in members])
 
 
-def _with_releases(rows: list[list[str]], tags: list[Any]) -> list[list[str]]:
+def _with_releases(rows: list[list[str]], tags: list[dict[str, str]]) -> list[list[str]]:
     """Append release and levels during an upgrade. At other times the table is Consul's, which scripts parse."""
     running = [each for each in tags if "level_max" in each]
     if len({each["build"] for each in running}) <= 1 and all(each["level"] == each["level_max"] for each in running):
@@ -57,7 +62,7 @@ def _with_releases(rows: list[list[str]], tags: list[Any]) -> list[list[str]]:
     return [row + cells for row, cells in zip(rows, [["Release", "Level", "MaxLevel"], *more], strict=True)]
 
 
-def _detailed(members: list[Any]) -> list[list[str]]:
+def _detailed(members: list[Member]) -> list[list[str]]:
     rows = [["Node", "Address", "Status", "Tags"]]
     for member in members:
         tags = member.get("Tags") or {}
@@ -67,13 +72,13 @@ def _detailed(members: list[Any]) -> list[list[str]]:
     return rows
 
 
-def _heading(member: Any) -> list[str]:
+def _heading(member: Member) -> list[str]:
     address = host_port(str(member.get("Addr", "")), member.get("Port", 0))
     return [str(member.get("Name", "")), address, _status(member)]
 
 
 def _info(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    stats = API(parsed, environ, one_server=True).get("Error querying agent", "/v1/agent/self").get("Stats")
+    stats = API(parsed, environ, one_server=True).ask(Action("read agent"), routes.GET_AGENT_SELF).get("Stats")
     if not isinstance(stats, dict):
         raise CommandFailed("Agent response did not contain stats; is this the address of a caserver or Consul agent?")
     show(parsed, {section: dict(sorted(facts.items())) for section, facts in sorted(stats.items())}, _sections)

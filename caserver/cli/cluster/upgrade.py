@@ -4,33 +4,39 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Any
+from typing import TYPE_CHECKING, Never
 
-from caserver.cli.calls.api import API, api_flags
-from caserver.cli.frame.flags import Command, CommandFailed, Parsed
+from caserver.cli.calls import routes
+from caserver.cli.calls.api import API, CallFailed, api_flags
+from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.frame.failures import Action, ActionFailed
+from caserver.cli.frame.flags import Command, Parsed
 from caserver.cli.printers.output import format_flag, show, table
+from caserver.cli.printers.references import translated
 from caserver.client import UnexpectedResponse
 
-_PATH = "/v1/operator/upgrade"
+if TYPE_CHECKING:
+    from caserver.common.answers.upgrade import UpgradeStatus
 
 
-class NoLevels(CommandFailed):
+class NoLevels(ActionFailed):
     """The server is of a release without cluster levels."""
 
 
-def read_upgrade(api: API, **query: str) -> Any:
+def read_upgrade(api: API, **query: str) -> UpgradeStatus:
     """Return the status of the upgrade; NoLevels if the server is too old to report it."""
-    return _call(api, "Error reading the upgrade status", "GET", _PATH, query)
+    return _call(api, Action("read the upgrade status"), routes.GET_OPERATOR_UPGRADE, query)
 
 
-def _call(api: API, failure: str, method: str, path: str, query: Mapping[str, str]) -> Any:
+def _call(api: API, action: Action, route: Endpoint[UpgradeStatus, Never], query: Mapping[str, str]) -> UpgradeStatus:
     try:
-        return api.call(failure, method, path, query=query).json()
-    except CommandFailed as exc:
-        if isinstance(exc.__cause__, UnexpectedResponse) and exc.__cause__.status == HTTPStatus.NOT_FOUND:
+        return api.ask(action, route, query=query)
+    except CallFailed as exc:
+        if isinstance(exc.cause, UnexpectedResponse) and exc.cause.status == HTTPStatus.NOT_FOUND:
             raise NoLevels(
-                f"{failure}: this server has no {path}, so its release is older than 0.2.0\n"
-                "Upgrade it, or ask an upgraded server: -http-addr=ADDRESS"
+                action,
+                f"this server has no {route.path}, so its release is older than 0.2.0\n"
+                "Upgrade it, or ask an upgraded server: -http-addr=ADDRESS",
             ) from exc
         raise
 
@@ -40,14 +46,16 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _finish(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    show(parsed, _call(API(parsed, environ), "Error finishing the upgrade", "PUT", f"{_PATH}/finish", {}), _text)
+    show(
+        parsed, _call(API(parsed, environ), Action("finish the upgrade"), routes.PUT_OPERATOR_UPGRADE_FINISH, {}), _text
+    )
 
 
-def _text(document: Any) -> str:
+def _text(document: UpgradeStatus) -> str:
     servers = document["Servers"]
     rows = [[each["Name"], each["Release"] or "unknown", str(each["MaxLevel"] or "unknown")] for each in servers]
-    lines = [f"Cluster level {document['Level']}; {document['Hint'] or 'the upgrade is finished'}."]
-    lines += [each["Problem"] for each in servers if each["Problem"]]
+    lines = [f"Cluster level {document['Level']}; {translated(document['Hint']) or 'the upgrade is finished'}."]
+    lines += [translated(each["Problem"]) for each in servers if each["Problem"]]
     return "\n".join([table([["Node", "Release", "MaxLevel"], *rows]), *lines])
 
 

@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import Literal, TypedDict
+
 from caserver.cli.frame.flags import Flag, Kind, Parsed, Takes, UsageError
 
-_MEMBERS = {"dns": "DNSNames", "ip": "IPAddresses"}
+NAME_MEMBERS: Mapping[str, Literal["DNSNames", "IPAddresses"]] = {"dns": "DNSNames", "ip": "IPAddresses"}
 _NONE = "none"
+
+
+class GivenNames(TypedDict, total=False):
+    """The members that requests about services and hosts share."""
+
+    DNSNames: Sequence[str] | None
+    IPAddresses: Sequence[str] | None
+    Shared: bool | None
 
 
 def name_flags(remark: str = "") -> tuple[Flag, ...]:
@@ -22,10 +33,10 @@ def name_flags(remark: str = "") -> tuple[Flag, ...]:
     )
 
 
-def given_names(parsed: Parsed) -> dict[str, object]:
+def given_names(parsed: Parsed) -> GivenNames:
     """Return the members of a request for the flags that were given."""
-    found: dict[str, object] = {}
-    for flag, member in _MEMBERS.items():
+    found: GivenNames = {}
+    for flag, member in NAME_MEMBERS.items():
         names = [_NONE if each.lower() == _NONE else each for each in parsed.texts(flag)]
         if "" in names:  # perhaps an empty variable of a script
             raise UsageError(f"-{flag} has an empty value; to remove all, give -{flag}={_NONE}")

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from caserver.cli.calls.api import API
-from caserver.cli.cluster.operator import following, hosts_text, older_roots_text, save_https_ca
+from caserver.cli.cluster.keyring import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.files import places
 from caserver.cli.files.init_texts import FORMER, NEXT
 from caserver.cli.files.secret_files import (

@@ -17,7 +17,7 @@ class ModeChange(TypedDict):
     """Turns ACLs on or off."""
 
     Enabled: bool
-    DefaultPolicy: NotRequired[str]
+    DefaultPolicy: NotRequired[str | None]
 
 
 class PolicyAnswer(TypedDict):
@@ -36,18 +36,18 @@ class PolicyAnswer(TypedDict):
 class PolicyChange(TypedDict):
     """Creates or changes a policy."""
 
-    ID: NotRequired[str]
-    Name: NotRequired[str]
-    Description: NotRequired[str]
-    Rules: NotRequired[str]
-    Datacenters: NotRequired[Sequence[str]]
+    ID: NotRequired[str | None]
+    Name: NotRequired[str | None]
+    Description: NotRequired[str | None]
+    Rules: NotRequired[str | None]
+    Datacenters: NotRequired[Sequence[str] | None]
 
 
 class PolicyLink(TypedDict):
     """Policy of a token; a request names it by ID or by name."""
 
-    ID: str
-    Name: str
+    ID: NotRequired[str]
+    Name: NotRequired[str]
 
 
 class TokenAnswer(TypedDict):
@@ -71,15 +71,15 @@ class TokenAnswer(TypedDict):
 class TokenChange(TypedDict):
     """Creates or changes a token."""
 
-    AccessorID: NotRequired[str]
-    SecretID: NotRequired[str]
-    Description: NotRequired[str]
-    Policies: NotRequired[Sequence[PolicyLink]]
-    ServiceIdentities: NotRequired[Sequence[TokenService]]
-    Local: NotRequired[bool]
+    AccessorID: NotRequired[str | None]
+    SecretID: NotRequired[str | None]
+    Description: NotRequired[str | None]
+    Policies: NotRequired[Sequence[PolicyLink] | None]
+    ServiceIdentities: NotRequired[Sequence[TokenService] | None]
+    Local: NotRequired[bool | None]
     ExpirationTime: NotRequired[str | None]
-    ExpirationTTL: NotRequired[str | float]
-    AuthMethod: NotRequired[str]
+    ExpirationTTL: NotRequired[str | float | None]
+    AuthMethod: NotRequired[str | None]
 
 
 class TokenService(TypedDict):

@@ -40,9 +40,9 @@ class Authorization(TypedDict):
 class AuthorizeRequest(TypedDict):
     """Client of a connection and the service that it wants to reach."""
 
-    Target: NotRequired[str]
-    ClientCertURI: NotRequired[str]
-    ClientCertSerial: NotRequired[str]
+    Target: NotRequired[str | None]
+    ClientCertURI: NotRequired[str | None]
+    ClientCertSerial: NotRequired[str | None]
 
 
 class KeptSetting(TypedDict):

@@ -57,19 +57,19 @@ class ConfigurationChange(TypedDict):
     Config: NotRequired[dict[str, object] | None]
     State: NotRequired[dict[str, str] | None]
     ForceWithoutCrossSigning: NotRequired[bool | None]
-    CreateIndex: NotRequired[int]
-    ModifyIndex: NotRequired[int]
+    CreateIndex: NotRequired[int | None]
+    ModifyIndex: NotRequired[int | None]
 
 
 class ConfigurationPatch(TypedDict):
     """Changes the named settings of the CA; null returns a setting to its default."""
 
-    Provider: NotRequired[str]
+    Provider: NotRequired[str | None]
     Config: NotRequired[dict[str, object] | None]
     State: NotRequired[dict[str, str] | None]
     ForceWithoutCrossSigning: NotRequired[bool | None]
-    CreateIndex: NotRequired[int]
-    ModifyIndex: NotRequired[int]
+    CreateIndex: NotRequired[int | None]
+    ModifyIndex: NotRequired[int | None]
 
 
 class Expiry(TypedDict):
@@ -178,10 +178,10 @@ class SettingChange(TypedDict):
 class SignRequest(TypedDict):
     """Certificate signing requests: either one or a list."""
 
-    CSR: NotRequired[str]
-    CSRs: NotRequired[Sequence[str]]
-    Service: NotRequired[str]
-    TTL: NotRequired[str]
+    CSR: NotRequired[str | None]
+    CSRs: NotRequired[Sequence[str] | None]
+    Service: NotRequired[str | None]
+    TTL: NotRequired[str | None]
 
 
 class Success(TypedDict):

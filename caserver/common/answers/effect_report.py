@@ -11,11 +11,11 @@ class Report(TypedDict):
 
     Reporter: str
     Services: Sequence[ServiceReport]
-    IsLast: NotRequired[bool]
-    IsTransient: NotRequired[bool]
+    IsLast: NotRequired[bool | None]
+    IsTransient: NotRequired[bool | None]
     Run: NotRequired[str | None]
     Configured: NotRequired[Sequence[str] | None]
-    ShutsDown: NotRequired[bool]
+    ShutsDown: NotRequired[bool | None]
 
 
 class ServiceReport(TypedDict):
@@ -26,12 +26,12 @@ class ServiceReport(TypedDict):
     Roots: Sequence[str]
     Path: Sequence[str]
     Confirmed: bool
-    Obstacle: NotRequired[str]
-    DueIn: NotRequired[int]
-    ServesBundle: NotRequired[bool]
-    Unchecked: NotRequired[bool]
+    Obstacle: NotRequired[str | None]
+    DueIn: NotRequired[int | None]
+    ServesBundle: NotRequired[bool | None]
+    Unchecked: NotRequired[bool | None]
     Trial: NotRequired[str | None]
-    Verdict: NotRequired[str]
-    Verified: NotRequired[bool]
-    PortClosed: NotRequired[bool]
-    OtherProtocol: NotRequired[bool]
+    Verdict: NotRequired[str | None]
+    Verified: NotRequired[bool | None]
+    PortClosed: NotRequired[bool | None]
+    OtherProtocol: NotRequired[bool | None]

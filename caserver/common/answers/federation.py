@@ -9,8 +9,8 @@ from typing import Literal, NotRequired, TypedDict
 class BundlesRequest(TypedDict):
     """Asks for the bundles of some services."""
 
-    Services: NotRequired[Sequence[str]]
-    Known: NotRequired[Sequence[str]]
+    Services: NotRequired[Sequence[str] | None]
+    Known: NotRequired[Sequence[str] | None]
 
 
 class Partner(TypedDict):
@@ -42,15 +42,15 @@ class PartnerChange(TypedDict):
 class PartnerRequest(TypedDict):
     """Adds a partner: another caserver by its string, or any trust domain by its profile."""
 
-    String: NotRequired[str]
-    TrustDomain: NotRequired[str]
+    String: NotRequired[str | None]
+    TrustDomain: NotRequired[str | None]
     Profile: NotRequired[Literal["caserver", "file", "https_spiffe", "https_web"] | None]
-    URL: NotRequired[str]
-    EndpointID: NotRequired[str]
-    EndpointCA: NotRequired[str]
-    Bundle: NotRequired[str]
+    URL: NotRequired[str | None]
+    EndpointID: NotRequired[str | None]
+    EndpointCA: NotRequired[str | None]
+    Bundle: NotRequired[str | None]
     Services: NotRequired[Sequence[str] | None]
-    Replace: NotRequired[bool]
+    Replace: NotRequired[bool | None]
 
 
 class PartnerResult(TypedDict):

@@ -13,7 +13,7 @@ class GrantChange(TypedDict):
     KeyType: NotRequired[str | None]
     DNSNames: NotRequired[Sequence[str] | None]
     IPAddresses: NotRequired[Sequence[str] | None]
-    Shared: NotRequired[bool]
+    Shared: NotRequired[bool | None]
 
 
 class GrantResult(TypedDict):

@@ -22,8 +22,8 @@ class BarAnswer(TypedDict):
 class BarRequest(TypedDict):
     """Bars a machine that is no host, or a subject."""
 
-    AuthMethod: NotRequired[str]
-    Value: NotRequired[str]
+    AuthMethod: NotRequired[str | None]
+    Value: NotRequired[str | None]
 
 
 class HostAnswer(TypedDict):
@@ -69,7 +69,7 @@ class HostChange(TypedDict):
     Description: NotRequired[str | None]
     DNSNames: NotRequired[Sequence[str] | None]
     IPAddresses: NotRequired[Sequence[str] | None]
-    Shared: NotRequired[bool]
+    Shared: NotRequired[bool | None]
 
 
 class HostsStatus(TypedDict):
@@ -94,14 +94,14 @@ class HostsStatus(TypedDict):
 class JoinTokenRequest(TypedDict):
     """Creates a join token."""
 
-    Services: NotRequired[Sequence[str]]
-    Description: NotRequired[str]
-    TTL: NotRequired[str | float]
-    HostName: NotRequired[str]
-    Uses: NotRequired[int]
+    Services: NotRequired[Sequence[str] | None]
+    Description: NotRequired[str | None]
+    TTL: NotRequired[str | float | None]
+    HostName: NotRequired[str | None]
+    Uses: NotRequired[int | None]
     DNSNames: NotRequired[Sequence[str] | None]
     IPAddresses: NotRequired[Sequence[str] | None]
-    Shared: NotRequired[bool]
+    Shared: NotRequired[bool | None]
 
 
 class Machine(TypedDict):

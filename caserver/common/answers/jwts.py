@@ -60,9 +60,9 @@ class JWT(TypedDict):
 class JWTRequest(TypedDict):
     """Asks for a JWT-SVID."""
 
-    Service: NotRequired[str]
-    Audiences: NotRequired[Sequence[str]]
-    TTL: NotRequired[str]
+    Service: NotRequired[str | None]
+    Audiences: NotRequired[Sequence[str] | None]
+    TTL: NotRequired[str | None]
 
 
 class KeySet(TypedDict):

@@ -23,13 +23,13 @@ class AuthMethodAnswer(TypedDict):
 class AuthMethodChange(TypedDict):
     """Creates or replaces an auth method."""
 
-    Name: NotRequired[str]
-    Type: NotRequired[str]
-    DisplayName: NotRequired[str]
-    Description: NotRequired[str]
-    MaxTokenTTL: NotRequired[str | float]
-    TokenLocality: NotRequired[str]
-    Config: NotRequired[JWTConfig]
+    Name: NotRequired[str | None]
+    Type: NotRequired[str | None]
+    DisplayName: NotRequired[str | None]
+    Description: NotRequired[str | None]
+    MaxTokenTTL: NotRequired[str | float | None]
+    TokenLocality: NotRequired[str | None]
+    Config: NotRequired[JWTConfig | None]
 
 
 class BindingRuleAnswer(TypedDict):
@@ -49,12 +49,12 @@ class BindingRuleAnswer(TypedDict):
 class BindingRuleChange(TypedDict):
     """Creates or replaces a binding rule."""
 
-    ID: NotRequired[str]
-    Description: NotRequired[str]
-    AuthMethod: NotRequired[str]
-    Selector: NotRequired[str]
-    BindType: NotRequired[str]
-    BindName: NotRequired[str]
+    ID: NotRequired[str | None]
+    Description: NotRequired[str | None]
+    AuthMethod: NotRequired[str | None]
+    Selector: NotRequired[str | None]
+    BindType: NotRequired[str | None]
+    BindName: NotRequired[str | None]
 
 
 class JWTConfig(TypedDict):
@@ -78,15 +78,15 @@ class JWTConfig(TypedDict):
 class JoinRequest(TypedDict):
     """Exchanges the proof of a host for a token."""
 
-    Proof: NotRequired[str]
-    JoinToken: NotRequired[str]
-    AuthMethod: NotRequired[str]
-    BearerToken: NotRequired[str]
+    Proof: NotRequired[str | None]
+    JoinToken: NotRequired[str | None]
+    AuthMethod: NotRequired[str | None]
+    BearerToken: NotRequired[str | None]
 
 
 class LoginRequest(TypedDict):
     """Exchanges a JWT for a token."""
 
-    AuthMethod: NotRequired[str]
-    BearerToken: NotRequired[str]
-    Meta: NotRequired[dict[str, str]]
+    AuthMethod: NotRequired[str | None]
+    BearerToken: NotRequired[str | None]
+    Meta: NotRequired[dict[str, str] | None]

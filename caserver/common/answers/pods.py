@@ -27,20 +27,20 @@ class PodRequest(TypedDict):
     Name: str
     UID: str
     Service: str
-    Workload: NotRequired[str]
-    Leaves: NotRequired[int]
-    TTL: NotRequired[str]
-    CSR: NotRequired[str]
-    PublicKey: NotRequired[str]
-    Proof: NotRequired[str]
+    Workload: NotRequired[str | None]
+    Leaves: NotRequired[int | None]
+    TTL: NotRequired[str | None]
+    CSR: NotRequired[str | None]
+    PublicKey: NotRequired[str | None]
+    Proof: NotRequired[str | None]
 
 
 class PodsReport(TypedDict):
     """News of the pods of one cluster."""
 
     Cluster: str
-    Gone: NotRequired[Sequence[str]]
-    Delivered: NotRequired[Sequence[Delivered]]
+    Gone: NotRequired[Sequence[str] | None]
+    Delivered: NotRequired[Sequence[Delivered] | None]
 
 
 class PodsRequest(TypedDict):
@@ -48,5 +48,5 @@ class PodsRequest(TypedDict):
 
     Cluster: str
     Pods: Sequence[PodRequest]
-    ClusterName: NotRequired[str]
-    RefreshAfter: NotRequired[str]
+    ClusterName: NotRequired[str | None]
+    RefreshAfter: NotRequired[str | None]

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from caserver.cli import main
-from caserver.cli.access.management import BUILTIN_POLICY
+from caserver.server.state.stored.acl import MANAGEMENT_ID
 from tests.testkit.doubles.scripted import scripted_server
 
 OLD, NEW = (json.dumps({"AccessorID": name, "SecretID": f"{name}-secret"}) for name in ("old", "new"))
@@ -68,7 +68,7 @@ def test_an_unknown_token_at_the_name_of_the_new_one_is_set_aside(file):
 
 def test_a_token_that_the_thief_makes_meanwhile_is_deleted_too(file):
     def listed(*names):
-        tokens = [{"AccessorID": each, "Description": "", "Policies": [{"ID": BUILTIN_POLICY}]} for each in names]
+        tokens = [{"AccessorID": each, "Description": "", "Policies": [{"ID": MANAGEMENT_ID}]} for each in names]
         return "[]", json.dumps(tokens), "[]"  # between two lists of policies
 
     answers = OLD, NEW, DELETED, *listed("new", "first"), DELETED, *listed("new", "second"), DELETED, *listed("new")

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.cli import main
-from caserver.cli.access.management import ANONYMOUS
+from caserver.server.state.stored.acl import ANONYMOUS_ID
 from tests.testkit.api.acl_world import MASTER, get, made_token, put
 from tests.testkit.api.hosts import KEY, OTHER_KEY
 from tests.testkit.api.revoking import joined, read
@@ -25,7 +25,7 @@ async def test_the_review_is_short_and_begins_with_every_kind_of_management_toke
     keys = KEY, OTHER_KEY, ec.generate_private_key(ec.SECP256R1())
     (_, plain), (_, raised), _ = [await joined(world, f"web-{number}", key) for number, key in enumerate(keys)]
     read(await put(world, f"/v1/acl/token/{raised['AccessorID']}", {"Local": True, "Policies": GLOBAL}))
-    read(await put(world, f"/v1/acl/token/{ANONYMOUS}", {"Policies": GLOBAL}))
+    read(await put(world, f"/v1/acl/token/{ANONYMOUS_ID}", {"Policies": GLOBAL}))
     hidden = await made_token(world, '# read only\noperator = "write"', Description="token of a host\n" * 50)
     harmless = await made_token(world, '# acl = "write"\noperator = "read"', Description="Initial Management Token")
 
@@ -33,7 +33,7 @@ async def test_the_review_is_short_and_begins_with_every_kind_of_management_toke
 
     first, others = text.split("\nServers: ")
     assert first.startswith("Management tokens: 4")
-    assert all(each in first for each in (raised["AccessorID"], hidden["AccessorID"], ANONYMOUS, "YOURS"))
+    assert all(each in first for each in (raised["AccessorID"], hidden["AccessorID"], ANONYMOUS_ID, "YOURS"))
     assert (len(first.splitlines()), harmless["AccessorID"] in others, plain["AccessorID"] in text) == (5, True, False)
     assert all(each in others for each in ("https://eu.test:8501", eu.world.node.https_ca.fingerprints[0][:32]))
     assert len(text.splitlines()) <= 40
@@ -45,7 +45,7 @@ async def test_only_the_new_management_token_survives(world, run, tmp_path):
     read(await put(world, f"/v1/acl/token/{of_host['AccessorID']}", {"Local": True, "Policies": GLOBAL}))
     managers = [await made_token(world, rules) for rules in ('acl = "write"', 'operator = "write"')]
     reader = await made_token(world, 'operator = "read"')
-    read(await put(world, f"/v1/acl/token/{ANONYMOUS}", {"Policies": [*GLOBAL, *reader["Policies"]]}))
+    read(await put(world, f"/v1/acl/token/{ANONYMOUS_ID}", {"Policies": [*GLOBAL, *reader["Policies"]]}))
 
     assert managers[0]["AccessorID"] in await run(f"acl token replace -token-file={file}")
     printed = await run(f"acl token replace -token-file={file} -delete-others")

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from caserver.common.host_times import SILENT_AFTER
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import HOST_METHOD, Contact, Host
 
 CONTACTS_MAX = 4  # of one host
-SILENT_AFTER = 3600  # seconds; a running agent sends a proof every half hour
 _SETTLED_AFTER = 20 * 60  # seconds; the oldest valid token of a running agent is older than this
 
 
