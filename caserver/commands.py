@@ -68,11 +68,11 @@ ROWS = (
     *_kept("manual.help", "help"),
     *_kept("manual.completion", "completion"),
     # Look
-    Row("status", "connect ca status", "ca.status"),
-    Row("doctor", "connect ca doctor", "ca.doctor"),
+    Row("status", "connect ca status", "ca.status", frozen="status"),
+    Row("doctor", "connect ca doctor", "ca.doctor", frozen="doctor"),
     Row("ui", "", "page.ui", needs=System.UNIX),
     Row("forecast", "connect ca forecast", "ca.forecast"),
-    Row("review", "operator review", "access.review"),
+    Row("review", "operator review", "access.review", frozen="review"),
     *_kept("storage.commands", "audit verify", needs=System.UNIX),
     # Leaves and JWT-SVIDs
     Row("cert", "connect ca leaf", "ca.connect_ca"),
@@ -99,7 +99,7 @@ ROWS = (
     Row("barred", "", "access.bars", is_listing=True),
     Row("barred add", "", "access.bars"),
     Row("readmit", "", "access.bars"),
-    Row("services", "connect ca leaves", "ca.status", is_listing=True),
+    Row("services", "connect ca leaves", "ca.service_list", is_listing=True, frozen="service_list"),
     Row("services grants", "connect ca service list", "ca.grants", is_listing=True),
     Row("services set", "connect ca service set", "ca.grants"),
     Row("services unset", "connect ca service delete", "ca.grants"),

@@ -123,6 +123,7 @@ NAMES = {
     "cli.operator": _moved("", "cli.cluster.keyring.", "following hosts_text older_roots_text save_https_ca"),
     "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER Send"),
     "client.holder_health": {"AGENT_PAUSE": "common.holder_times.PAUSE"},
+    "cli.ca.status": _moved("", "cli.released.status.", "status_text watch"),
     "client.join_string": _moved("", "client.join_file.", "read_join"),
     "client.model.answer": {"Shown": "client.model.answer.RootsAnswer", "read_shown": "client.model.answer.read_roots"},
     "environment": {

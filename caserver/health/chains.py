@@ -22,8 +22,8 @@ def check_chains(facts: Facts) -> list[Check]:
     If they fail only with former roots, the confirmations of all holders make that a warning. It never becomes a success,
     because the servers do not know every program that verifies leaves.
     """
-    if facts.revocation.get("Step") == "shorten":  # on purpose, and advice to withdraw a root would skip its waits
-        return []
+    if facts.revocation and facts.revocation.get("Step") == "shorten":
+        return []  # on purpose, and advice to withdraw a root would skip its waits
     chains = _coded(facts.chains or _check_bundle(facts))
     holders = facts.holders
     if chains.severity is not Severity.FAILURE or not holders or is_anyone_behind(holders):
@@ -37,11 +37,6 @@ def check_chains(facts: Facts) -> list[Check]:
         remedy = f"no holder is known to be behind: {holder_counts(holders)}. {_END_OLD_ROOTS}"
         of_former = finding(_UNREACHED, "chains", chains.result, remedy, fails_at=chains.fails_at)
     return [of_former, of_active] if of_active.remedy else [of_former]
-
-
-def in_released_words(check: Check) -> Check:
-    """Return a check with the remedy that ``connect ca doctor`` has always printed for it."""
-    return check._replace(remedy=CODES[_UNREACHED].remedy) if check.code == _UNREACHED else check
 
 
 def _check_bundle(facts: Facts, *, all_know_active: bool = False) -> Check:

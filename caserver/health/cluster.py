@@ -6,13 +6,19 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING
 
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import READY_CODES, finding
 from caserver.health.facts import Condition, LoginRisk, ManagementToken
 from caserver.pki.checks import Check, Severity, check_service_names
+
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Cleanup, Forecast
+    from caserver.common.answers.hosts import HostAnswer, HostsStatus
+    from caserver.common.answers.servers import Degradation, Health, Keyring, ServerHealth
+    from caserver.common.answers.upgrade import UpgradeStatus
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _SERVERS_MIN = 3
@@ -24,7 +30,7 @@ NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  
 REMEDIES = {name: code.remedy for name, code in READY_CODES.items()}
 
 
-def check_servers(health: Any, now: datetime | None = None) -> list[Check]:
+def check_servers(health: Health, now: datetime | None = None) -> list[Check]:
     """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending."""
     leader = next((each["Name"] for each in health["Servers"] if each["Leader"]), None)
     spare = health["FailureTolerance"]
@@ -41,7 +47,7 @@ def check_servers(health: Any, now: datetime | None = None) -> list[Check]:
     return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
 
 
-def _fault_of(server: Any, *, has_leader: bool) -> tuple[str, str, str] | None:
+def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str, str] | None:
     """Return code, text and remedy for a server that is no healthy voter."""
     if server["SerfStatus"] != "alive":
         return "ServerUnreachable", "is down or cut off", "start it, or read its log"
@@ -57,7 +63,7 @@ def _fault_of(server: Any, *, has_leader: bool) -> tuple[str, str, str] | None:
     return None
 
 
-def _lasted(server: Any, now: datetime) -> float:
+def _lasted(server: ServerHealth, now: datetime) -> float:
     """Return the least age of a server's fault in seconds: its silence, or the time that it has had to catch up."""
     steady_for = (now - datetime.fromisoformat(server["StableSince"])).total_seconds()
     if server["LastContact"] == "never":
@@ -67,7 +73,7 @@ def _lasted(server: Any, now: datetime) -> float:
     return max(silence, steady_for) if is_catching_up else silence
 
 
-def check_releases(upgrade: Any) -> Check:
+def check_releases(upgrade: UpgradeStatus) -> Check:
     """Describe the answer of ``/v1/operator/upgrade``. An unfinished upgrade is no fault."""
     names: dict[str, list[str]] = {}
     for each in upgrade["Servers"]:
@@ -76,16 +82,17 @@ def check_releases(upgrade: Any) -> Check:
     return Check("releases", "; ".join(filter(None, [*facts, f"cluster level {upgrade['Level']}", upgrade["Hint"]])))
 
 
-def check_problems(name: str, degraded: Iterable[Any]) -> list[Check]:
-    """Check the ``Degraded`` of an answer. A problem may have its age in seconds as ``Lasted``."""
-    found = [
-        finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=problem.get("Lasted", inf))
-        for problem in degraded
-    ]
-    return found or [Check(name, "healthy")]
+def check_problems(name: str, degraded: Iterable[Degradation]) -> list[Check]:
+    """Check the ``Degraded`` of an answer."""
+    return [check_problem(name, problem) for problem in degraded] or [Check(name, "healthy")]
 
 
-def check_cleanups(cleanups: Iterable[Any], degraded: Iterable[Any]) -> list[Check]:
+def check_problem(name: str, problem: Degradation, lasted: float = inf) -> Check:
+    """Return one problem as a finding. ``lasted`` is its age in seconds."""
+    return finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=lasted)
+
+
+def check_cleanups(cleanups: Iterable[Cleanup], degraded: Iterable[Degradation]) -> list[Check]:
     """Warn of each cleanup that is held back: the answer of ``/v1/connect/ca/cleanup``. A failed one is in ``degraded``."""
     failed = " ".join(each["Reason"] for each in degraded if each["Code"] == "CleanupOwed")
     return [
@@ -100,7 +107,7 @@ def check_cleanups(cleanups: Iterable[Any], degraded: Iterable[Any]) -> list[Che
     ]
 
 
-def check_expiry(forecast: Any, notices: Mapping[str, int] | None = None) -> list[Check]:
+def check_expiry(forecast: Forecast, notices: Mapping[str, int] | None = None) -> list[Check]:
     """Check that nothing expires unless a person acts soon: the answer of ``/v1/connect/ca/forecast``."""
     found, events = list[Check](), forecast["Events"]
     for each in events:
@@ -118,7 +125,7 @@ def check_expiry(forecast: Any, notices: Mapping[str, int] | None = None) -> lis
     return found or [Check("expiry", next(later, "nothing to replace by hand") + unknown)]
 
 
-def check_secret(keyring: Any) -> list[Check]:
+def check_secret(keyring: Keyring) -> list[Check]:
     """Warn of an unfinished change of the cluster secret: the answer of ``/v1/operator/keyring``."""
     problem = "a change of the cluster secret is unfinished, so two secrets admit a server"
     if not (step := keyring.get("NextStep")):
@@ -152,7 +159,9 @@ def check_inherited_tokens(tokens: Sequence[ManagementToken]) -> list[Check]:
     return [finding("TokensInherited", "tokens", problem)]
 
 
-def check_production(health: Any, settings: Any, conditions: Sequence[Condition] = ()) -> list[Check]:
+def check_production(
+    health: Health, settings: Mapping[str, object], conditions: Sequence[Condition] = ()
+) -> list[Check]:
     """Warn of everything that a production cluster lacks; ``settings`` are those of one server, or empty.
 
     The ``conditions`` add the other servers. For each lack, only the first server is named.
@@ -177,7 +186,7 @@ def check_production(health: Any, settings: Any, conditions: Sequence[Condition]
     ] or [Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")]
 
 
-def _lacks_of_servers(settings: Any, conditions: Sequence[Condition]) -> Iterator[tuple[str, str]]:
+def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condition]) -> Iterator[tuple[str, str]]:
     name = settings.get("NodeName", "this server")
     plain = [name] if settings.get("HTTPSAddrs") == [] else []
     plain += [condition.server for condition in conditions if not condition.serves_https]
@@ -189,7 +198,7 @@ def _lacks_of_servers(settings: Any, conditions: Sequence[Condition]) -> Iterato
         yield f"{unsaved[0]} writes no automatic backups", 'set snapshot { dir = "..." } on every server'
 
 
-def check_hosts(status: Any, *, has_presence: bool = False) -> list[Check]:
+def check_hosts(status: HostsStatus, *, has_presence: bool = False) -> list[Check]:
     """Warn of copied keys, and of hosts that are out of contact; nothing if no host has joined.
 
     Vanished machines are only counted, because the check of the holders has their warning.
@@ -208,7 +217,7 @@ def check_hosts(status: Any, *, has_presence: bool = False) -> list[Check]:
     return [finding(code, "hosts", result) for code, result in found] or [Check("hosts", _host_counts(status))]
 
 
-def _hosts_out_of_contact(status: Any, *, has_presence: bool) -> Iterator[tuple[str, str]]:
+def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterator[tuple[str, str]]:
     total = status["Joined"]
     if away := status.get("Away"):
         hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
@@ -219,12 +228,13 @@ def _hosts_out_of_contact(status: Any, *, has_presence: bool) -> Iterator[tuple[
         yield "HostsAway", f"{unknown} of {total} may be away, or may still reconnect; look again in a minute"
 
 
-def _host_counts(status: Any) -> str:
-    counts = [f"{status[member]} {member.lower()}" for member in ("Vanished", "Gone", "Unknown") if status.get(member)]
+def _host_counts(status: HostsStatus) -> str:
+    absent = {"vanished": status.get("Vanished"), "gone": status.get("Gone"), "unknown": status.get("Unknown")}
+    counts = [f"{count} {word}" for word, count in absent.items() if count]
     return f"{status['Joined']} joined, {', '.join(counts) or 'none is silent'}"
 
 
-def _host_names(hosts: list[Any], total: int) -> str:
+def _host_names(hosts: list[HostAnswer], total: int) -> str:
     """Return the first names after a colon. The status lists only a few hosts, so there may be none."""
     names = [host.get("Name", host["ID"]) for host in hosts[:_HOSTS_NAMED]]
     return f": {', '.join(names)}{', ...' if total > len(names) else ''}" if names else ""

@@ -2,18 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from caserver.pki.checks import Check
 
-TOO_OLD = "a server runs release 0.3.0 or older"
-NO_ACL_READ = "the token lacks acl:read"
+if TYPE_CHECKING:
+    from caserver.common.answers.algorithms import AlgorithmsInForce
+    from caserver.common.answers.ca import Cleanup, Forecast, Roots
+    from caserver.common.answers.holders import Holders
+    from caserver.common.answers.hosts import HostsStatus
+    from caserver.common.answers.revocation import RevocationStatus
+    from caserver.common.answers.servers import Degradation, Health, Keyring, ServerHealth
+    from caserver.common.answers.upgrade import UpgradeStatus
+
 NOT_TRIED = "not tried yet"
 HOSTS = "the hosts"
 REPORTS = "the reports of workload agents"
+
+
+class Gap(NamedTuple):
+    """Why a part could not be checked."""
+
+    reason: str
+    code: str = "Failed"
+
+
+TOO_OLD = Gap("a server runs release 0.3.0 or older", "TooOld")
+NO_ACL_READ = Gap("the token lacks acl:read", "NoACLRead")
 
 
 class Fault(NamedTuple):
@@ -59,31 +77,33 @@ class LoginRisk(NamedTuple):
 
 @dataclass
 class Facts:
-    """One look at a cluster. Members of the type ``Any`` have the form of the released routes, so older servers can supply them.
+    """One look at a cluster. The documents are those of the released routes, so older servers can supply them.
 
     A member stays empty if it could not be read.
     """
 
     now: datetime
     level: int
-    bundle: Any  # /v1/connect/ca/roots
-    problems: Any = ()  # the Degraded of /v1/status/ready
+    bundle: Roots
+    problems: Sequence[Degradation] = ()  # the Degraded of /v1/status/ready
     is_led: bool = True  # health and forecast are those of the leader
     leader_fault: str = ""  # why the requests to a known leader have failed
     is_cut_off: bool = False  # no change of the leader can explain ``leader_fault``
     lag: str = ""  # why the state of the server that answers is outdated
-    health: Any = field(default_factory=dict)
-    forecast: Any = field(default_factory=dict)
+    health: Health | None = None
+    forecast: Forecast | None = None
     notices: dict[str, int] = field(default_factory=dict)  # subject -> days within which a person must act
-    upgrade: Any = field(default_factory=dict)
-    keyring: Any = field(default_factory=dict)
-    settings: Any = field(default_factory=dict)  # of the server that answers: its DebugConfig, and Backups
-    hosts: Any = field(default_factory=dict)
-    holders: Any = field(default_factory=dict)
+    upgrade: UpgradeStatus | None = None
+    keyring: Keyring | None = None
+    settings: Mapping[str, object] = field(
+        default_factory=dict
+    )  # of the server that answers: its DebugConfig, and Backups
+    hosts: HostsStatus | None = None
+    holders: Holders | None = None
     uncounted_on: str = ""  # the server that answers, if its latest census is older than the present roots
-    revocation: Any = field(default_factory=dict)  # while one is unfinished
-    algorithms: Any = field(default_factory=dict)
-    cleanups: Any = ()
+    revocation: RevocationStatus | None = None  # while one is unfinished
+    algorithms: AlgorithmsInForce | None = None
+    cleanups: Sequence[Cleanup] = ()
     chains: Check | None = None  # the result of an older server, which saves loading the certificate library
     services: Sequence[str] = ()  # with live leaves
     issuer_warnings: Sequence[str] = ()
@@ -92,4 +112,14 @@ class Facts:
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first
     silent: Sequence[str] = ()  # servers that seem healthy, but have not told their condition
     unasked: Sequence[str] = ()  # the same below cluster level 5, if their credentials can differ
-    unread: dict[str, str] = field(default_factory=dict)  # subject -> why it could not be checked
+    unread: dict[str, Gap] = field(default_factory=dict)  # by subject
+
+    @property
+    def servers(self) -> Sequence[ServerHealth]:
+        """The servers; none if their health is unknown."""
+        return self.health["Servers"] if self.health else ()
+
+    @property
+    def problems_of_ca(self) -> Sequence[Degradation]:
+        """The problems that the leader and the other servers report."""
+        return self.health.get("Degraded", ()) if self.health else ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from math import ceil
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
@@ -13,6 +13,9 @@ from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
     from email.message import Message
+
+    from caserver.common.answers.holders import Blockers, HolderGroup, Holders, RevocationWaits, Straggler
+    from caserver.common.answers.revocation import RevocationStatus
 
 FINISHING_LEVEL = 5  # from this cluster level on, the leader finishes a revocation, and stores skips and dismissals
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
@@ -38,13 +41,13 @@ def vanished_text(count: int) -> str:
     return "1 holder on a vanished machine" if count == 1 else f"{count} holders on vanished machines"
 
 
-def after_failure(holder: Any) -> str:
+def after_failure(holder: Straggler) -> str:
     """Return words to append for a holder that has been silent since a failure; empty for any other holder."""
     failure = holder.get("LastFailure")
     return f", after {failure}" if failure and failure != holder["Reason"] else ""
 
 
-def names_of(group: Any) -> str:
+def names_of(group: HolderGroup | Blockers) -> str:
     """Name the first holders of a member with ``Total``, ``Vanished`` and ``Named`` in one line."""
     names = [
         f"{holder['Service']} on {holder['Holder']} ({holder['Reason']}{after_failure(holder)})"
@@ -56,7 +59,7 @@ def names_of(group: Any) -> str:
     return ", ".join(names + (["unknown holders"] if group.get("Unknown") else []))
 
 
-def check_holders(found: Any, now: datetime) -> list[Check]:
+def check_holders(found: Holders, now: datetime) -> list[Check]:
     """Name each holder that fails or would break. If there is none, count the others."""
     reported = [each for each in found["Holders"] if each["IsFailing"] or each["IsAtRisk"]]
     others = [each for each in found["Holders"] if _may_break(each) and each not in reported]
@@ -81,12 +84,12 @@ def check_holders(found: Any, now: datetime) -> list[Check]:
     return checks + _check_unverified(found)
 
 
-def unserved(found: Any) -> list[Any]:
+def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
     """Return the holders whose agent no longer has their service."""
     return [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == "Removed"]
 
 
-def _check_unserved(found: Any) -> list[Check]:
+def _check_unserved(found: Holders) -> list[Check]:
     if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
         return []
     text = f"no agent has given the present roots to {_names(behind)}"
@@ -94,11 +97,11 @@ def _check_unserved(found: Any) -> list[Check]:
     return [finding("HolderBehind", "holders", text, remedy)]
 
 
-def _names(holders: list[Any]) -> str:
+def _names(holders: list[Straggler]) -> str:
     return names_of({"Named": holders, "Total": len(holders), "Vanished": 0})
 
 
-def _check_unsure(found: Any) -> list[Check]:
+def _check_unsure(found: Holders) -> list[Check]:
     """After a restart of the servers, a holder that seems to move may have stopped long ago, with a withdrawn root."""
     unsure = [
         holder for holder in found["Holders"] if (holder["Reason"], holder.get("Presence")) == ("Moving", "unknown")
@@ -109,11 +112,11 @@ def _check_unsure(found: Any) -> list[Check]:
     return [finding("HoldersUnknown", "holders", text, "look again in a minute")]
 
 
-def _may_break(holder: Any) -> bool:
+def _may_break(holder: Straggler) -> bool:
     return bool(holder["Risk"]) and not holder.get("IsVanished")
 
 
-def _check_vanished(found: Any) -> list[Check]:
+def _check_vanished(found: Holders) -> list[Check]:
     if not (count := found.get("Away", {}).get("Vanished")):
         return []
     text = (
@@ -122,7 +125,7 @@ def _check_vanished(found: Any) -> list[Check]:
     return [finding("HoldersVanished", "holders", text)]
 
 
-def _check_unseen(found: Any, code: str) -> list[Check]:
+def _check_unseen(found: Holders, code: str) -> list[Check]:
     """Warn of programs that their check cannot see. They block no change, so a wrong address would stay unnoticed."""
     unseen = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == code]
     if not unseen:
@@ -131,20 +134,20 @@ def _check_unseen(found: Any, code: str) -> list[Check]:
     return [finding(code, "holders", f"{names}: {unseen[0]['Problem']}", unseen[0]["Remedy"])]
 
 
-def _check_unverified(found: Any) -> list[Check]:
+def _check_unverified(found: Holders) -> list[Check]:
     """Name the holders whose programs may have other roots than their files. That is usual, and no warning."""
     if not found.get("Unverified", {}).get("Total"):
         return []
     return [Check("unverified", f"nobody has seen which roots these programs use: {names_of(found['Unverified'])}")]
 
 
-def holder_counts(found: Any) -> str:
+def holder_counts(found: Holders) -> str:
     """Count the holders that are not behind."""
     counts = f"{found['Confirmed']} confirmed, {found['Written']} only written, {found['Unable']} unable to report"
     return counts + partners_among_unable(found)
 
 
-def partners_among_unable(found: Any) -> str:
+def partners_among_unable(found: Holders | RevocationStatus) -> str:
     """Name the partners that cannot report, in parentheses, because no list of hosts or services has them."""
     if not (partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]):
         return ""
@@ -152,12 +155,12 @@ def partners_among_unable(found: Any) -> str:
     return f" ({', '.join(partners)}{f' and {unnamed} more' if unnamed else ''})"
 
 
-def is_anyone_behind(found: Any) -> bool:
+def is_anyone_behind(found: Holders) -> bool:
     """Return whether a holder lacks the active root, or may lack it although it is not counted as behind."""
-    return any(found[each] for each in ("HoldersBehind", "Moving", "Unattended", "Unknown"))
+    return any((found["HoldersBehind"], found["Moving"], found["Unattended"], found["Unknown"]))
 
 
-def check_unattended(found: Any) -> list[Check]:
+def check_unattended(found: Holders) -> list[Check]:
     """Warn of silent agents that do not count as behind. Only the operator knows whether their programs still run."""
     if not found["Unattended"]:
         return []
@@ -169,7 +172,7 @@ def check_unattended(found: Any) -> list[Check]:
     return [finding("HolderBehind", "holders", text, remedy)]
 
 
-def _check_holder(holder: Any, now: datetime) -> Check:
+def _check_holder(holder: Straggler, now: datetime) -> Check:
     subject = f"{holder['Service']} on {holder['Holder']}"
     text = f"{subject}: {holder['Problem']}"
     text += f" (last contact: {holder['LastContact']})" if holder["LastContact"] and not holder["IsFailing"] else ""
@@ -183,19 +186,19 @@ def _check_holder(holder: Any, now: datetime) -> Check:
     return finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at, subject=subject)
 
 
-def revocation_seconds(found: Any, *, settle: float, pause: float) -> int:
+def revocation_seconds(found: Holders, *, settle: float, pause: float) -> int:
     """Return how long ``revoke`` would take. Before each of its last two steps, programs load their files.
 
     A command waits up to ``pause`` seconds after its last run. Holders that confirm nothing get ``settle`` seconds.
     """
-    waits = found["Revocation"]
+    if (waits := found["Revocation"]) is None:  # the root would stay
+        return 0
     step = (pause if found["Confirmed"] or found["Moving"] else 0) + (0 if waits["IsConfirmed"] else settle)
     last = settle if found.get("Unverified", {}).get("Total") else 0
-    seconds: int = ceil(waits["FirstStepSeconds"] + 2 * max(step, last) + last + waits["PartnerSeconds"])
-    return seconds
+    return ceil(waits["FirstStepSeconds"] + 2 * max(step, last) + last + waits["PartnerSeconds"])
 
 
-def check_revocation(found: Any, *, settle: float, pause: float) -> Check:
+def check_revocation(found: Holders, *, settle: float, pause: float) -> Check:
     """Say how long a revocation would take, and warn if the signing limit makes it slow."""
     if (waits := found["Revocation"]) is None:
         return Check(
@@ -208,15 +211,15 @@ def check_revocation(found: Any, *, settle: float, pause: float) -> Check:
     parts.append(f"up to {seconds - waits['FirstStepSeconds'] - waits['PartnerSeconds']} s for reloads")
     parts += [f"{waits['PartnerSeconds']} s until partners confirm"] if waits["PartnerSeconds"] else []
     text = f"revoke would take about {_duration(seconds)}: {', '.join(parts)}"
-    text += "".join(f"; it also waits {cause}" for cause in _further_waits(found))
+    text += "".join(f"; it also waits {cause}" for cause in _further_waits(found, waits))
     if not waits["BetterLimit"]:
         return Check("revocation", text)
     remedy = f"raise the signing limit: caserver connect ca update CSRMaxPerSecond={waits['BetterLimit']}"
     return finding("RevocationSlow", "revocation", text, remedy)
 
 
-def _further_waits(found: Any) -> Iterator[str]:
-    if files := found["Revocation"]["FilePartners"]:
+def _further_waits(found: Holders, waits: RevocationWaits) -> Iterator[str]:
+    if files := waits["FilePartners"]:
         yield f"for your new files at {', '.join(files)}"
     if blockers := found.get("Blockers"):
         if blockers["Total"] or blockers["Unknown"]:
@@ -230,7 +233,7 @@ def _further_waits(found: Any) -> Iterator[str]:
         yield "until you renew any leaf that was fetched by hand"
 
 
-def check_blockers(found: Any, level: int) -> list[Check]:
+def check_blockers(found: Holders, level: int) -> list[Check]:
     """Warn if a revocation that began now would not finish. Vanished machines alone have their own warning."""
     blockers = found.get("Blockers")
     if not (blockers and found["Revocation"]) or (
@@ -246,11 +249,11 @@ def check_blockers(found: Any, level: int) -> list[Check]:
     return [finding("RevocationBlocked", "revocation", text, remedy)]
 
 
-def _are_all_skippable(blockers: Any) -> bool:
+def _are_all_skippable(blockers: Blockers) -> bool:
     return blockers["Total"] == blockers["Skippable"] and not blockers["Unknown"]
 
 
-def revocation_remedy(revocation: Any) -> str:
+def revocation_remedy(revocation: RevocationStatus) -> str:
     """Say what an unfinished revocation needs that the leader finishes: the answer of ``/v1/connect/ca/revocation``."""
     blockers = revocation["Blockers"]
     again = "caserver connect ca revoke -continue"
@@ -268,7 +271,7 @@ def revocation_remedy(revocation: Any) -> str:
     return "repair the holders that block, and the leader goes on by itself; see: caserver holders"
 
 
-def revocation_facts(revocation: Any) -> Iterator[tuple[str, str]]:
+def revocation_facts(revocation: RevocationStatus) -> Iterator[tuple[str, str]]:
     """Yield a title and a text for the step, the timers and the blockers of an unfinished revocation."""
     driver = "the leader finishes it" if revocation["Finishes"] else "needs a running command"
     yield "Revocation", f"{_STEPS[revocation['Step']]}; {'on hold' if revocation['OnHold'] else driver}"

@@ -10,7 +10,7 @@ from caserver.common.holder_times import PAUSE, SETTLE
 from caserver.health import algorithms, cluster, holders
 from caserver.health.chains import check_chains
 from caserver.health.codes import finding
-from caserver.health.facts import REPORTS, TOO_OLD, Facts
+from caserver.health.facts import REPORTS, TOO_OLD, Facts, Gap
 from caserver.health.trials import REVOKING, check_reported, check_signing
 from caserver.pki.checks import Check, Severity
 
@@ -26,7 +26,7 @@ class Judgement(NamedTuple):
     """The results of all checks."""
 
     checks: Sequence[Check]  # also those that have passed
-    unread: Mapping[str, str]  # subject -> why it could not be checked
+    unread: Mapping[str, Gap]  # by subject
     is_dev: bool = False  # a development server is not meant for production, so that is no finding
 
     @property
@@ -34,6 +34,11 @@ class Judgement(NamedTuple):
         """The checks that have not passed, the worst first."""
         found = (check for check in self.checks if check.remedy)
         return sorted((check for check in found if not (self.is_dev and check.code == "NotForProduction")), key=_order)
+
+    @property
+    def not_checked(self) -> list[dict[str, str]]:
+        """The parts that could not be checked, as JSON values."""
+        return [{"Subject": subject, "Reason": gap.reason} for subject, gap in self.unread.items()]
 
     @property
     def counts(self) -> Counter[Severity]:
@@ -74,19 +79,19 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
         *reported,
         *check_signing(facts, reported),
-        *(_check_expiry(facts, reported) if facts.forecast else ()),
-        *cluster.check_secret(facts.keyring),
+        *_check_expiry(facts, reported),
+        *(cluster.check_secret(facts.keyring) if facts.keyring else ()),
         *cluster.check_names(facts.services),
         *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
-        *cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL),
+        *(cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL) if facts.hosts else ()),
         *cluster.check_inherited_tokens(facts.tokens),
         *cluster.check_logins(facts.login_risks),
         *cluster.check_issuer(facts.issuer_warnings),
-        *cluster.check_cleanups(facts.cleanups, facts.health.get("Degraded", ())),
+        *cluster.check_cleanups(facts.cleanups, facts.problems_of_ca),
         *_check_holders(facts),
         *([algorithms.check_key_exchange(facts.algorithms)] if with_key_exchange else ()),
         *(algorithms.check_signatures(facts.algorithms) if algorithms.has_mldsa_root(facts.bundle["Roots"]) else ()),
-        *algorithms.check_bundle_form(facts.algorithms),
+        *(algorithms.check_bundle_form(facts.algorithms) if facts.algorithms else ()),
     ]
     return Judgement(checks, _unread(facts), bool(facts.settings.get("DevMode")))
 
@@ -94,7 +99,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
 def _check_expiry(facts: Facts, reported: Sequence[Check]) -> list[Check]:
     """While an outage of the provider is pending, so is a renewal that has become due."""
     is_outage = any(check.is_pending and check.code in _OUTAGES for check in reported)
-    checks = cluster.check_expiry(facts.forecast, facts.notices)
+    checks = cluster.check_expiry(facts.forecast, facts.notices) if facts.forecast else []
     return [check._replace(is_pending=is_outage) if check.code == "RenewalFails" else check for check in checks]
 
 
@@ -103,8 +108,8 @@ def _check_holders(facts: Facts) -> list[Check]:
         text = f"{facts.uncounted_on} has not compared the holders with the present roots yet"
         return [finding("HoldersNotCounted", "holders", text, lasted=0.0)]
     if not facts.holders:
-        reason = facts.unread.get(REPORTS, TOO_OLD)
-        return [] if reason == TOO_OLD else [finding("NotChecked", "holders", f"not checked: {reason}")]
+        gap = facts.unread.get(REPORTS, TOO_OLD)
+        return [] if gap.code == TOO_OLD.code else [finding("NotChecked", "holders", f"not checked: {gap.reason}")]
     return [
         *holders.check_holders(facts.holders, facts.now),
         *holders.check_blockers(facts.holders, facts.level),
@@ -112,13 +117,13 @@ def _check_holders(facts: Facts) -> list[Check]:
     ]
 
 
-def _unread(facts: Facts) -> dict[str, str]:
+def _unread(facts: Facts) -> dict[str, Gap]:
     unread = {}
-    silent = ", ".join(facts.forecast.get("UncheckedServers", ()))
-    if silent and all(server["Healthy"] for server in facts.health.get("Servers", ())):  # otherwise a check names it
-        unread["some HTTPS certificates"] = f"no answer from {silent}"
+    silent = ", ".join(facts.forecast["UncheckedServers"]) if facts.forecast else ""
+    if silent and all(server["Healthy"] for server in facts.servers):  # otherwise a check names it
+        unread["some HTTPS certificates"] = Gap(f"no answer from {silent}")
     unread |= facts.unread
-    levels = (server["MaxLevel"] or 0 for server in facts.upgrade.get("Servers", ()))
+    levels = [server["MaxLevel"] or 0 for server in facts.upgrade["Servers"]] if facts.upgrade else []
     if facts.holders and any(0 < level < _REPORTS_LEVEL for level in levels):
         unread[REPORTS] = TOO_OLD
     return unread

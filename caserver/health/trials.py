@@ -4,74 +4,94 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from math import inf
-from typing import Any
 
-from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problems
+from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problem
 from caserver.health.codes import READY_CODES, finding, has_grace, most_exact
-from caserver.health.facts import NOT_TRIED, Condition, Facts
+from caserver.health.facts import NOT_TRIED, Condition, Facts, Fault
 from caserver.health.holders import revocation_remedy
 from caserver.pki.checks import Check
 
 SIGNING = "signing"
 REVOKING = "RevocationUnfinished"
+_CA = "CA"
+_HERE = "this server"
 _OF_MEMBERSHIP = {"NoLeader", "NotAVoter"}  # the other reasons of a follower have its name
 _CANNOT_SIGN = {"SigningFails", "CannotSignAsLeader", "KeyUnreachable", "ClockSkew", "CATrouble"}
 
 
 def check_reported(facts: Facts) -> list[Check]:
     """Check the problems of the CA, and then the further ones of the server that answers."""
-    of_ca = facts.health.get("Degraded", ())
-    covered = {"ServerUnreachable", *NAMED_FOR_OPERATORS.intersection(problem["Code"] for problem in of_ca)}
-    further = [problem for problem in facts.problems if problem not in of_ca and problem["Code"] not in covered]
-    known, own = _with_ages(facts, of_ca, further) if facts.conditions else (of_ca, further)
-    checks = [*(check_problems("CA", known) if facts.is_led else ()), *check_problems("this server", own)]
-    if facts.revocation.get("Finishes"):  # its remedy then depends on what blocks it
+    checks = []
+    if facts.is_led:
+        checks += [*_of_ca(facts)] or [Check(_CA, "healthy")]
+    checks += [*_of_this_server(facts)] or [Check(_HERE, "healthy")]
+    if facts.revocation and facts.revocation.get("Finishes"):  # its remedy then depends on what blocks it
         remedy = revocation_remedy(facts.revocation)
         checks = [check._replace(remedy=remedy) if check.code == REVOKING else check for check in checks]
     return most_exact(checks)
 
 
-def _with_ages(facts: Facts, of_ca: Iterable[Any], further: Iterable[Any]) -> tuple[list[Any], list[Any]]:
+def _of_ca(facts: Facts) -> Iterator[Check]:
     """Take the problems that can be pending from the conditions. The released routes have no ages, and were read later."""
-    known = [*_not_in_conditions(facts, of_ca)]
-    own = [problem for problem in further if not has_grace(problem["Code"])]
+    if not facts.conditions:
+        yield from (check_problem(_CA, problem) for problem in facts.problems_of_ca)
+        return
+    yield from _not_in_conditions(facts)
     here, *others = facts.conditions
-    (known if here.is_leader and facts.is_led else own).extend(_problems_of(here, is_named=False))
+    if here.is_leader:
+        yield from _faults_of(_CA, here, is_named=False)
     for condition in others:
-        known += _problems_of(condition, is_named=not condition.is_leader)
-    return known, [*own, *_without_leader(facts, here)]
+        yield from _faults_of(_CA, condition, is_named=not condition.is_leader)
 
 
-def _not_in_conditions(facts: Facts, problems: Iterable[Any]) -> Iterator[Any]:
+def _of_this_server(facts: Facts) -> Iterator[Check]:
+    of_ca = facts.problems_of_ca
+    covered = {"ServerUnreachable", *NAMED_FOR_OPERATORS.intersection(problem["Code"] for problem in of_ca)}
+    further = [problem for problem in facts.problems if problem not in of_ca and problem["Code"] not in covered]
+    if not facts.conditions:
+        yield from (check_problem(_HERE, problem) for problem in further)
+        return
+    yield from (check_problem(_HERE, problem) for problem in further if not has_grace(problem["Code"]))
+    here = facts.conditions[0]
+    if not (here.is_leader and facts.is_led):
+        yield from _faults_of(_HERE, here, is_named=False)
+    yield from (_check_fault(_HERE, fault) for fault in _without_leader(facts, here))
+
+
+def _not_in_conditions(facts: Facts) -> Iterator[Check]:
     has_leader = any(condition.is_leader for condition in facts.conditions)
     told = {fault.reason for condition in facts.conditions for fault in condition.faults}
-    for problem in problems:
+    for problem in facts.problems_of_ca:
         code = problem["Code"]
         if code not in READY_CODES:  # the released route has a failed trial only after its grace
             if problem["Reason"] not in told:
-                yield problem
+                yield check_problem(_CA, problem)
         elif not has_grace(code):
-            yield problem
+            yield check_problem(_CA, problem)
         elif not (has_leader or code in _OF_MEMBERSHIP):
-            yield problem | {"Lasted": 0.0}
+            yield check_problem(_CA, problem, lasted=0.0)
 
 
-def _without_leader(facts: Facts, here: Condition) -> Iterator[Any]:
+def _without_leader(facts: Facts, here: Condition) -> Iterator[Fault]:
     """A look without the leader's view never passes, because it does not show whether the CA signs."""
     if any(problem["Code"] == "LogStalled" for problem in facts.problems):  # that is the cause, and a failure
         return
     if facts.lag:
-        yield {"Code": "ServerBehind", "Reason": facts.lag, "Lasted": 0.0}
+        yield Fault("ServerBehind", facts.lag, 0.0)
     if facts.leader_fault:
-        yield {"Code": "LeaderUnreachable", "Reason": facts.leader_fault, "Lasted": inf if facts.is_cut_off else 0.0}
+        yield Fault("LeaderUnreachable", facts.leader_fault, inf if facts.is_cut_off else 0.0)
     elif not (facts.is_led or any(fault.code == "NoLeader" for fault in here.faults)):  # it was lost during the look
-        yield {"Code": "NoLeader", "Reason": "no leader is known", "Lasted": 0.0}
+        yield Fault("NoLeader", "no leader is known", 0.0)
 
 
-def _problems_of(condition: Condition, *, is_named: bool) -> Iterator[Any]:
+def _faults_of(name: str, condition: Condition, *, is_named: bool) -> Iterator[Check]:
     for fault in condition.faults:
         place = f"on {condition.server}: " if is_named and fault.code in _OF_MEMBERSHIP else ""
-        yield {"Code": fault.code, "Reason": place + fault.reason, "Lasted": fault.lasted}
+        yield _check_fault(name, fault._replace(reason=place + fault.reason))
+
+
+def _check_fault(name: str, fault: Fault) -> Check:
+    return finding(fault.code, name, f"{fault.code}: {fault.reason}", lasted=fault.lasted)
 
 
 def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict
 
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
@@ -46,14 +46,27 @@ class Check(NamedTuple):
         return Severity.FAILURE if self.remedy else Severity.OK
 
 
-def as_documents(checks: Iterable[Check]) -> Any:
+class CheckDocument(TypedDict):
+    """A check in the JSON that commands print."""
+
+    Name: str
+    Result: str
+    Remedy: str
+    FailsAt: str | None
+    IsWarning: bool
+    Code: str
+    Subject: str
+    Severity: str
+
+
+def as_documents(checks: Iterable[Check]) -> list[CheckDocument]:
     """Return checks as JSON values."""
     return [
         {
             "Name": each.name,
             "Result": each.result,
             "Remedy": each.remedy,
-            "FailsAt": each.fails_at and each.fails_at.isoformat().replace("+00:00", "Z"),
+            "FailsAt": each.fails_at.isoformat().replace("+00:00", "Z") if each.fails_at else None,
             "IsWarning": each.is_warning,
             "Code": each.code,
             "Subject": each.subject,

@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Self
 
 from caserver.cli.ca import older_facts
-from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
+from caserver.cli.ca.first_root import NO_TOKENS, cause_of_no_root, may_lack_root, why_no_root
 from caserver.cli.ca.holders import status_of
-from caserver.cli.ca.notices import health_document
+from caserver.cli.ca.notices import problems_of_server
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
-from caserver.cli.frame.style import is_released
 from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import server_now
 from caserver.client.refusals import is_unknown_token
 from caserver.health.algorithms import has_mldsa_root
-from caserver.health.chains import check_chains, in_released_words
+from caserver.health.chains import check_chains
 from caserver.health.cluster import check_problems
-from caserver.health.facts import Facts
+from caserver.health.facts import Facts, Gap
 from caserver.health.holders import level_of
 from caserver.health.judgement import Judgement, judge
 from caserver.pki.checks import Check, Severity, check_clock
 
 if TYPE_CHECKING:
-    from caserver.pki.diagnosis import TrustBundle
+    from caserver.common.answers.checks import CheckResult
+    from caserver.common.answers.servers import Degradation
 
-_CHECKS = "/v1/operator/checks"
 _LABELS = {
     Severity.OK: ("OK", Colour.GOOD),
     Severity.WARNING: ("WARN", Colour.WARNING),
@@ -46,28 +48,18 @@ def label(check: Check) -> str:
 class Checkup:
     """One look at the CA. ``judge`` fills in the facts that commands show."""
 
+    _FALLS_BACK_AT: Collection[int] = (HTTPStatus.NOT_FOUND,)  # after this status, the command judges by itself
+
     def __init__(self, api: API) -> None:
         """Read the roots; CommandFailed if no server answers."""
         self._api, here = api, local_time()
         # Stale, because a CA without a leader or a root is checked, too.
-        self.roots = api.call("Error reading the trust bundle", "GET", "/v1/connect/ca/roots", query={"stale": ""})
+        self.roots = api.send(Action("read the trust bundle"), routes.GET_CA_ROOTS, query={"stale": ""})
         self.now = server_now(self.roots.headers) or here
         self.clock = check_clock(here, self.now)
-        self.facts = Facts(self.now, level_of(self.roots.headers), self.roots.json())
+        self.facts = Facts(self.now, level_of(self.roots.headers), routes.GET_CA_ROOTS.decode(self.roots))
         self.partners: list[str] | None = None  # an older server does not name them here
         self.refusal: Check | None = None  # why almost nothing could be checked
-
-    def bundle(self) -> TrustBundle:
-        """Return the roots for the checks of certificates. This loads the certificate library, which is slow."""
-        from msgspec.json import decode  # noqa: PLC0415
-        from msgspec.structs import replace  # noqa: PLC0415
-
-        from caserver.pki.diagnosis import TrustBundle  # noqa: PLC0415
-
-        bundle = decode(self.roots.body, type=TrustBundle)
-        if not bundle.roots:
-            return bundle
-        return replace(bundle, cluster_id=str(self.roots.json()["Roots"][0].get("ExternalTrustDomain", "")))
 
     @property
     def has_mldsa_root(self) -> bool:
@@ -76,9 +68,19 @@ class Checkup:
 
     def judge(self, *, tries: bool = False) -> Judgement:
         """Return the checks of the whole CA. With ``tries``, the servers first count the holders and make their trials."""
-        found = self._of_server(tries=tries) or self._of_older_server(with_key_exchange=tries and not is_released())
-        checks = map(in_released_words, found.checks) if is_released() else found.checks
-        return found._replace(checks=[self.clock, *checks])
+        found = self._of_server(tries=tries) or self._of_older_server(with_key_exchange=tries)
+        return found._replace(checks=[self.clock, *found.checks])
+
+    def again(self) -> Self:
+        """Begin a new look."""
+        return type(self)(self._api)
+
+    def as_verdict(self, judgement: Judgement) -> Judgement:
+        """Return a judgement in which a refusal is no problem of the CA, but makes its health unknown."""
+        if self.refusal is None:
+            return judgement
+        checks = [check for check in judgement.checks if check is not self.refusal]
+        return judgement._replace(checks=checks, unread={"the CA": Gap(self.refusal.result)})
 
     def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
         """Return the checks, and keep the facts as attributes; for programs written against release 0.4.0."""
@@ -86,32 +88,32 @@ class Checkup:
             self._count_holders()
         judgement = self.judge(tries=with_key_exchange)
         names = "health", "forecast", "upgrade", "settings", "hosts", "holders"
-        vars(self).update({name: getattr(self.facts, name) for name in names}, unread=dict(judgement.unread))
+        unread = {subject: gap.reason for subject, gap in judgement.unread.items()}
+        vars(self).update({name: getattr(self.facts, name) or {} for name in names}, unread=unread)
         return list(judgement.checks)
 
     def _count_holders(self) -> None:
         with suppress(CommandFailed):  # the verdict then uses the census that the server takes in the background
-            self._api.call("", "GET", "/v1/connect/ca/holders", query={"stale": ""})
+            self._api.send("", routes.GET_CA_HOLDERS, query={"stale": ""})
 
     def _of_server(self, *, tries: bool) -> Judgement | None:
         """Return the judgement of the server; None if it is too old to have one."""
         facts = self.facts
         if not facts.level:
             return None
+        route = routes.GET_OPERATOR_CHECKS
         query = {"details": ""}
         if tries:
             query["try"] = ""
             self._count_holders()
         try:
-            reply = self._api.call(f"Error reading {_CHECKS}", "GET", _CHECKS, query=query)
+            reply = self._api.send(Action("read {path}", path=route.path), route, query=query)
         except CommandFailed as exc:
-            # The released spelling prints the refusal of the route that it has always asked.
-            if status_of(exc) == HTTPStatus.NOT_FOUND or (status_of(exc) == HTTPStatus.FORBIDDEN and is_released()):
-                return None
-            return self._refused(exc, self._problems())
+            return None if status_of(exc) in self._FALLS_BACK_AT else self._refused(exc, problems_of_server(self._api))
         facts.now = server_now(reply.headers) or facts.now  # trials and silent servers take seconds
-        answer = reply.json()
-        details = answer["Details"]
+        answer = route.decode(reply)
+        if (details := answer["Details"]) is None:
+            return None
         self.partners = details["Partners"]
         facts.health = details["Health"]
         facts.forecast = details["Forecast"]
@@ -119,12 +121,12 @@ class Checkup:
         facts.hosts = details["Hosts"]
         facts.holders = details["Holders"]
         facts.revocation = details["Revocation"]
-        unread = {part["Subject"]: part["Reason"] for part in answer["NotChecked"]}
+        unread = {part["Subject"]: Gap(part["Reason"], part["Code"]) for part in answer["NotChecked"]}
         return Judgement([*map(_check_of, details["Checks"])], unread, details["DevMode"])
 
     def _of_older_server(self, *, with_key_exchange: bool) -> Judgement:
         facts = self.facts
-        facts.problems = self._problems()
+        facts.problems = problems_of_server(self._api)
         restored_index = int(self.roots.headers.get("X-Caserver-Restored", 0))
         try:
             older_facts.complete(self._api, facts, restored_index=restored_index, with_key_exchange=with_key_exchange)
@@ -132,29 +134,30 @@ class Checkup:
             return self._refused(exc, facts.problems)
         return judge(facts, with_key_exchange=with_key_exchange)
 
-    def _problems(self) -> Any:
-        return health_document(self._api, "/v1/status/ready")["Degraded"]
-
-    def _refused(self, failure: CommandFailed, problems: list[Any]) -> Judgement:
+    def _refused(self, failure: CommandFailed, problems: Sequence[Degradation]) -> Judgement:
         return Judgement([*check_chains(self.facts), *self._check_refused(failure, problems)], {})
 
-    def _check_refused(self, failure: CommandFailed, problems: list[Any]) -> list[Check]:
+    def _check_refused(self, failure: CommandFailed, problems: Sequence[Degradation]) -> list[Check]:
         """Return why the cluster could not be checked, and the ``problems`` that need no token."""
-        if not (may_lack_root(failure) and (why := why_no_root(self._api))):
+        if not (why := self._why_no_token_works(failure)):
             self.refusal = _refusal(failure)
             return [self.refusal, *check_problems("this server", problems)]
         self.refusal = Check("CA", "that needs a token", why)
-        others = [each for each in problems if each["Code"] != "CANotInitialized" and each["Reason"] != why]
+        told = cause_of_no_root(problems)
+        others = [problem for problem in problems if problem["Code"] != "CANotInitialized" and problem is not told]
         return [Check("CA", NO_TOKENS, why), *(check_problems("this server", others) if others else ())]
 
+    def _why_no_token_works(self, failure: CommandFailed) -> str:
+        return why_no_root(self._api) if may_lack_root(failure) else ""
 
-def _check_of(result: Any) -> Check:
+
+def _check_of(result: CheckResult) -> Check:
     """Read a result of the server. Its severity stands, also for a code that this command does not know."""
     return Check(
         result["Name"],
         result["Result"],
         result["Remedy"],
-        result["FailsAt"] and datetime.fromisoformat(result["FailsAt"]),
+        datetime.fromisoformat(result["FailsAt"]) if result["FailsAt"] else None,
         is_warning=result["Severity"] == Severity.WARNING,
         code=result["Code"],
         is_pending=result["Severity"] == Severity.PENDING,

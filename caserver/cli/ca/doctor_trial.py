@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.json import decode
 
-from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.calls import routes
+from caserver.cli.frame.failures import ActionFailed, Phrase
 from caserver.client.post_quantum.programs import Shake, verdict_of_program
 from caserver.pki.checks import Check
 from caserver.pki.post_quantum.library import own_library
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, NEWER_LIBRARY
-from caserver.pki.post_quantum.trial import DOUBTS, PATH, REFUSALS, UNTRIED, Trial, TrialAnswer, Verdict
+from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, UNTRIED, Trial, TrialAnswer, Verdict
 
 if TYPE_CHECKING:
     from caserver.cli.calls.api import API
@@ -20,15 +21,15 @@ if TYPE_CHECKING:
     from caserver.common.text.fields import Secret
 
 _NAME = "trial"
-_FAILURE = "Error making the chains of the trial"
+_FAILURE = Phrase("Error making the chains of the trial")
 WARNINGS = tuple(Check("not tried", problem, remedy, is_warning=True) for problem, remedy in UNTRIED.items())
 
 
 def fetch_trial(api: API, root: str, leaf: str) -> Trial:
     """Let the leader make expired chains with these parameter sets; an empty ``leaf`` stands for P-256."""
-    answer = api.call(_FAILURE, "PUT", PATH, query={"root": root} | ({"leaf": leaf} if leaf else {}))
+    answer = api.send(_FAILURE, routes.PUT_CA_TRIAL, query={"root": root} | ({"leaf": leaf} if leaf else {}))
     if (trial := decode(answer.body, type=TrialAnswer).trial) is None:
-        raise CommandFailed(f"{_FAILURE}: the server has answered without them")
+        raise ActionFailed(_FAILURE, "the server has answered without them")
     return trial
 
 

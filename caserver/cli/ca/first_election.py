@@ -9,8 +9,10 @@ from contextlib import redirect_stderr
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from caserver.cli.ca.notices import health_document
+from caserver.cli.ca.notices import health_document, problems_of_server
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import STARTING, monotonic, pause
 from caserver.cli.printers import progress
@@ -61,9 +63,9 @@ def wait_for_first_election(
 
 def _stage(api: API, *, is_new: bool) -> _Stage | None:
     """Return what a starting cluster waits for. ``is_new``: an earlier look has seen it before its first election."""
-    answer = api.call("Error reading the trust bundle", "GET", "/v1/connect/ca/roots", query={"stale": ""})
-    roots, now = answer.json()["Roots"], server_now(answer.headers)
-    codes = {each["Code"] for each in health_document(api, "/v1/status/ready")["Degraded"]}
+    answer = api.send(Action("read the trust bundle"), routes.GET_CA_ROOTS, query={"stale": ""})
+    roots, now = routes.GET_CA_ROOTS.decode(answer)["Roots"], server_now(answer.headers)
+    codes = {each["Code"] for each in problems_of_server(api)}
     if "CATrouble" in codes:  # such as a wrong ca_config, which only a person can correct
         return None
     if "NotFounded" in codes or not roots or (is_new and codes & STARTING):
@@ -75,8 +77,8 @@ def _stage(api: API, *, is_new: bool) -> _Stage | None:
 def _last_stage(api: API, *, is_new: bool) -> _Stage | None:
     """Return what a cluster waits for that has just got its leader and its root."""
     try:
-        health = health_document(api, "/v1/operator/autopilot/health")
-        is_silent = is_new and health_document(api, "/v1/connect/ca/forecast")["UncheckedServers"]
+        health = health_document(api, routes.GET_OPERATOR_AUTOPILOT_HEALTH)
+        is_silent = is_new and health_document(api, routes.GET_CA_FORECAST)["UncheckedServers"]
     except CommandFailed as exc:
         return _TOKEN if is_unknown_token(exc.__cause__) else None
     is_joining = is_new and not all(each["Healthy"] and each["Voter"] for each in health["Servers"])

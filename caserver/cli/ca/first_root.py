@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
-from caserver.cli.ca.notices import health_document
+from caserver.cli.ca.notices import problems_of_server
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed
-from caserver.cli.frame.style import is_released
 from caserver.client import UnexpectedResponse
 from caserver.client.refusals import is_unknown_token
+
+if TYPE_CHECKING:
+    from caserver.common.answers.servers import Degradation
 
 NO_TOKENS = "this server has no first root yet, so it accepts no token"
 _ANONYMOUS = "Permission denied: anonymous token"
@@ -17,22 +22,27 @@ _CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # c
 
 
 def may_lack_root(failure: BaseException) -> bool:
-    """Return whether a failure is the refusal of a token, which the running command may explain in other words."""
+    """Return whether a failure is the refusal of a token, which a missing first root would explain."""
     cause = failure.__cause__
     lacks_token = isinstance(cause, UnexpectedResponse) and cause.text.startswith(_ANONYMOUS)
-    return not is_released() and (lacks_token or is_unknown_token(cause))
+    return lacks_token or is_unknown_token(cause)
 
 
 def why_no_root(api: API) -> str:
     """Return why the CA is not initialized; empty if it is, or if that is unknown. The requests need no token."""
     with suppress(CommandFailed):
-        if api.get("", "/v1/connect/ca/roots", stale="")["TrustDomain"]:  # tokens exist from then on
+        if api.ask("", routes.GET_CA_ROOTS, query={"stale": ""})["TrustDomain"]:  # tokens exist from then on
             return ""
-        reasons = {each["Code"]: each["Reason"] for each in health_document(api, "/v1/status/ready")["Degraded"]}
-        if cause := next((reasons[each] for each in _CAUSES if each in reasons), ""):
-            return str(cause)
+        if cause := cause_of_no_root(problems_of_server(api)):
+            return cause["Reason"]
         return (
             f"try again in a moment; if that lasts, only the leader knows the reason. Its address for Raft is "
-            f"{api.get('', '/v1/status/leader')}. Read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
+            f"{api.ask('', routes.GET_STATUS_LEADER)}. Read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
         )
     return ""
+
+
+def cause_of_no_root(problems: Iterable[Degradation]) -> Degradation | None:
+    """Return the problem that best explains why the CA is not initialized."""
+    by_code = {problem["Code"]: problem for problem in problems}
+    return next((by_code[code] for code in _CAUSES if code in by_code), None)

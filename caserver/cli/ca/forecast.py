@@ -4,19 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Parsed
 from caserver.cli.printers.output import format_flag, left, server_now, show, table, with_short_remedies
+from caserver.cli.printers.references import translated
+
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Forecast
 
 
 def _forecast(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    answer = API(parsed, environ).call("Error reading the forecast", "GET", "/v1/connect/ca/forecast")
-    show(parsed, with_short_remedies(answer.json()), lambda found: _shown(found, server_now(answer.headers)))
+    answer = API(parsed, environ).send(Action("read the forecast"), routes.GET_CA_FORECAST)
+    show(
+        parsed,
+        with_short_remedies(routes.GET_CA_FORECAST.decode(answer)),
+        lambda found: _shown(found, server_now(answer.headers)),
+    )
 
 
-def _shown(document: Any, now: datetime | None) -> str:
+def _shown(document: Forecast, now: datetime | None) -> str:
     fails, events = document["FailsAt"], document["Events"]
     text = f"If nobody acts, something fails at {fails} ({left(fails, now)} left)." if fails else "Nobody has to act."
     if unchecked := document["UncheckedServers"]:
@@ -26,7 +36,7 @@ def _shown(document: Any, now: datetime | None) -> str:
         by = "caserver" if each["Automatic"] else "you"
         rows.append([each["ActAt"], left(each["ActAt"], now), by, each["Subject"], each["Action"]])
     text += f"\n\n{table(rows)}"
-    if problems := [f"{each['Subject']}: {each['Problem']}\n" for each in events if each["Problem"]]:
+    if problems := [f"{each['Subject']}: {translated(each['Problem'])}\n" for each in events if each["Problem"]]:
         text += "\nProblems:\n" + "".join(problems)
     return text
 

@@ -1,16 +1,20 @@
-"""Warnings that commands add from further requests. A request that fails adds none."""
+"""Requests about health, whose failure is a result, too."""
 
 from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Never
 
+from caserver.cli.calls import routes
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 
 if TYPE_CHECKING:
-    from caserver.cli.calls.api import API
+    from caserver.cli.calls.api import API, AnswerT
+    from caserver.cli.calls.endpoint import Endpoint
+    from caserver.common.answers.servers import Degradation
 
 
 def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
@@ -30,29 +34,33 @@ def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
     return []
 
 
-def health_document(api: API, path: str, **query: str) -> Any:
+def health_document(api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT:
     """Return the JSON answer, also if its status says that something is wrong."""
     try:
-        return api.get(f"Error reading {path}", path, **query)
+        return api.ask(Action("read {path}", path=route.path), route, query=query)
     except CommandFailed as exc:
         refusal = exc.__cause__
         if isinstance(refusal, UnexpectedResponse) and refusal.text.startswith("{"):
-            return json.loads(refusal.text)
+            document: AnswerT = json.loads(refusal.text)
+            return document
         raise
 
 
-def unfinished_revocation(api: API) -> Any:
-    """Return the unfinished revocation; an empty answer if there is none, or if the cluster cannot show it."""
+def optional(api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT | None:
+    """Return an answer; None if the server cannot give it."""
     with suppress(CommandFailed):
-        found = api.get("", "/v1/connect/ca/revocation")
-        if found.get("RootIDs"):
-            return found
-    return {}
+        return api.ask("", route, query=query)
+    return None
+
+
+def problems_of_server(api: API) -> list[Degradation]:
+    """Return the problems of the server that answers. This needs no token."""
+    return health_document(api, routes.GET_STATUS_READY)["Degraded"]
 
 
 def problems_of_leader(api: API) -> list[str]:
-    """Return the problems that the leader knows, such as a key or a provider that does not sign."""
-    health: Any = {}
+    """Return the problems that the leader knows, such as a key or a provider that does not sign; none if it does not answer."""
     with suppress(CommandFailed):
-        health = health_document(api, "/v1/operator/autopilot/health")
-    return [f"{each['Code']}: {each['Reason']}" for each in health.get("Degraded", ())]
+        health = health_document(api, routes.GET_OPERATOR_AUTOPILOT_HEALTH)
+        return [f"{problem['Code']}: {problem['Reason']}" for problem in health.get("Degraded", ())]
+    return []

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
-from typing import Any
 
 from caserver.cli.ca.holders import status_of
-from caserver.cli.ca.notices import health_document
+from caserver.cli.ca.notices import health_document, optional
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.cluster.upgrade import NoLevels, read_upgrade
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.health.algorithms import has_unusual_root
-from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, TOO_OLD, Facts, ManagementToken
+from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, TOO_OLD, Facts, Gap, ManagementToken
 from caserver.pki.checks import Check
 
-ALGORITHMS = "/v1/connect/ca/algorithms"
 _PAGE = 1000
 _SERVICES_MAX = 10_000  # names that are checked; the server sorts all services for each page
 
@@ -26,49 +26,52 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
     """Add all further facts to the roots and the problems; CommandFailed if the health of the servers cannot be read."""
     facts.is_led = all(problem["Code"] != "NoLeader" for problem in facts.problems)
     query = {} if facts.is_led else {"stale": ""}  # a server without a leader would wait for an election
-    facts.health = health_document(api, "/v1/operator/autopilot/health", **query)
-    facts.forecast = health_document(api, "/v1/connect/ca/forecast", **query)
+    facts.health = health_document(api, routes.GET_OPERATOR_AUTOPILOT_HEALTH, **query)
+    facts.forecast = health_document(api, routes.GET_CA_FORECAST, **query)
     with suppress(NoLevels):
         facts.upgrade = read_upgrade(api, **query)
-    facts.keyring = _optional(api, "/v1/operator/keyring", stale="")
+    facts.keyring = optional(api, routes.GET_OPERATOR_KEYRING, stale="")
     facts.services = list(_services(api))
     with suppress(CommandFailed):  # the check names the missing permission
-        answer = api.call("", "GET", "/v1/agent/self")
-        facts.settings = answer.json().get("DebugConfig", {}) | {"Backups": answer.headers.get("X-Caserver-Backups")}
+        answer = api.send("", routes.GET_AGENT_SELF)
+        facts.settings = routes.GET_AGENT_SELF.decode(answer).get("DebugConfig", {}) | {
+            "Backups": answer.headers.get("X-Caserver-Backups")
+        }
     _add_hosts(api, facts)
     if restored_index:
         facts.tokens = _management_tokens(api, restored_index)
     facts.issuer_warnings = issuer_warnings(api)
-    if facts.is_led:
-        facts.cleanups = _optional(api, "/v1/connect/ca/cleanup").get("Cleanups") or ()
+    if facts.is_led and (pending := optional(api, routes.GET_CA_CLEANUP)):
+        facts.cleanups = pending.get("Cleanups") or ()
     if facts.bundle["Roots"]:
         _add_holders(api, facts, query)
-    if found := _optional(api, "/v1/connect/ca/chains", stale=""):
-        fails_at = found["FailsAt"] and datetime.fromisoformat(found["FailsAt"])
+    if found := optional(api, routes.GET_CA_CHAINS, stale=""):
+        fails_at = datetime.fromisoformat(found["FailsAt"]) if found["FailsAt"] else None
         facts.chains = Check("chains", found["Result"], found["Remedy"], fails_at, found["IsWarning"])
     if with_key_exchange or has_unusual_root(facts.bundle["Roots"]):
-        facts.algorithms = _optional(api, ALGORITHMS, stale="")
+        facts.algorithms = optional(api, routes.GET_CA_ALGORITHMS, stale="")
 
 
 def issuer_warnings(api: API) -> list[str]:
     """Return the warnings about the issuer of JWT-SVIDs; none if the server cannot show it."""
-    return list(_optional(api, "/v1/connect/ca/jwt-issuer", stale="").get("Warnings", ()))
+    issuer = optional(api, routes.GET_CA_JWT_ISSUER, stale="")
+    return issuer.get("Warnings", []) if issuer else []
 
 
 def _add_hosts(api: API, facts: Facts) -> None:
     try:
-        facts.hosts = api.get("", "/v1/acl/hosts/status", stale="")
+        facts.hosts = api.ask("", routes.GET_ACL_HOSTS_STATUS, query={"stale": ""})
     except CommandFailed as exc:
         reasons = {HTTPStatus.NOT_FOUND.value: TOO_OLD, HTTPStatus.FORBIDDEN.value: NO_ACL_READ}
         if status_of(exc) != HTTPStatus.UNAUTHORIZED:  # ACLs are off, so no host can join
-            facts.unread[HOSTS] = reasons.get(status_of(exc), str(exc))
+            facts.unread[HOSTS] = reasons.get(status_of(exc), Gap(str(exc)))
 
 
 def _add_holders(api: API, facts: Facts, query: dict[str, str]) -> None:
     try:
-        facts.holders = api.get("Error reading the holders", "/v1/connect/ca/holders", **query)
+        facts.holders = api.ask(Action("read the holders"), routes.GET_CA_HOLDERS, query=query)
     except CommandFailed as exc:
-        facts.unread[REPORTS] = TOO_OLD if status_of(exc) == HTTPStatus.NOT_FOUND else str(exc)
+        facts.unread[REPORTS] = TOO_OLD if status_of(exc) == HTTPStatus.NOT_FOUND else Gap(str(exc))
 
 
 def _management_tokens(api: API, restored_index: int) -> list[ManagementToken]:
@@ -78,21 +81,15 @@ def _management_tokens(api: API, restored_index: int) -> list[ManagementToken]:
         ManagementToken(
             token["AccessorID"], token["CreateIndex"] <= restored_index, token["Description"] == acl.INITIAL_DESCRIPTION
         )
-        for token in _optional(api, "/v1/acl/tokens", policy=acl.MANAGEMENT_ID, stale="")
+        for token in optional(api, routes.GET_ACL_TOKENS, policy=acl.MANAGEMENT_ID, stale="") or ()
     ]
 
 
 def _services(api: API) -> Iterator[str]:
     """Yield the names of services with live leaves; none if the server cannot list them."""
     for offset in range(0, _SERVICES_MAX, _PAGE):
-        found = _optional(api, "/v1/connect/ca/leaves", stale="", limit=str(_PAGE), offset=str(offset))
-        yield from (leaf["Service"] for leaf in found.get("Leaves", ()))
-        if len(found.get("Leaves", ())) < _PAGE:
+        found = optional(api, routes.GET_CA_LEAVES, stale="", limit=str(_PAGE), offset=str(offset))
+        leaves = found.get("Leaves", []) if found else []
+        yield from (leaf["Service"] for leaf in leaves)
+        if len(leaves) < _PAGE:
             return
-
-
-def _optional(api: API, path: str, **query: str) -> Any:
-    """Return an answer; an empty one if the server cannot give it."""
-    with suppress(CommandFailed):
-        return api.get("", path, **query)
-    return {}

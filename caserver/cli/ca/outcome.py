@@ -9,16 +9,13 @@ import sys
 from collections.abc import Callable
 
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.calls.api import API
 from caserver.cli.frame.durations import seconds_of
 from caserver.cli.frame.flags import Flag, Kind, Parsed
-from caserver.cli.frame.style import is_released
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.printers import progress
-from caserver.common.text.quoting import printable
 from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement
-from caserver.pki.checks import Severity
+from caserver.pki.checks import Check, Severity
 
 _POLL = 1.0  # seconds
 _DEFAULT = GRACE + 5  # seconds
@@ -38,9 +35,9 @@ def longest_wait(parsed: Parsed) -> float:
 
 
 def await_outcome(
-    api: API,
     checkup: Checkup,
     seconds: float,
+    on_pending: Callable[[Check, float], None],
     pause: Callable[[float], None] = pause,
     clock: Callable[[], float] = monotonic,
 ) -> tuple[Checkup, Judgement]:
@@ -52,14 +49,11 @@ def await_outcome(
             judgement = checkup.judge(tries=tries)
             worst = next(iter(judgement.findings), None)
             if worst is not None and worst.severity is Severity.PENDING and clock() < ends:
-                if not is_released():
-                    progress.update(
-                        f"Waiting up to {seconds:g} s to see whether a new fault ends: {printable(worst.code)}"
-                    )
+                on_pending(worst, seconds)
                 pause(_POLL)
                 tries = False
             elif tries:
                 return checkup, judgement
             else:
                 tries = True
-            checkup = Checkup(api)
+            checkup = checkup.again()

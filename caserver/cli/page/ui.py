@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Parsed, Takes
 from caserver.cli.frame.garbage import loading
 
@@ -12,7 +14,7 @@ from caserver.cli.frame.garbage import loading
 def _ui(parsed: Parsed, environ: Mapping[str, str]) -> None:
     api = API(parsed, environ)
     # A wrong address or token is explained here, where the user can correct it. The page also works without a leader.
-    status = api.get("Error opening the page", "/v1/connect/ca/status", stale="")
+    status = api.ask(Action("open the page"), routes.GET_CA_STATUS, query={"stale": ""})
     with loading():
         from caserver.cli.page.ui_session import run  # noqa: PLC0415 - loads aiohttp
     run(api, status["Datacenter"], environ, may_open=not parsed.switch("no-browser"))

@@ -2,36 +2,43 @@
 
 from __future__ import annotations
 
-from copy import copy
+from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Any, cast
 
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.calls.api import API
-from caserver.client import Answer, Client, UnexpectedResponse
+from caserver.cli.ca.holders import status_of
+from caserver.cli.calls.api import API, BodyT, CallFailed
+from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.frame.failures import Phrase
+from caserver.client import Answer, Client, ClientError
 from caserver.client.refusals import is_unknown_token
 from caserver.pki.checks import as_documents
 
 
-class _RemembersRefusals:
-    """A client that repeats no refused request. Otherwise an open page would fill the audit trail with refusals."""
+class _RemembersRefusals(API):
+    """An API that repeats no refused request. Otherwise an open page would fill the audit trail with refusals."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._refusals: dict[str, str] = {}  # by path
+    def __init__(self, api: API, reader: Client) -> None:
+        vars(self).update(vars(api), client=reader)
+        self._refusals: dict[str, ClientError] = {}  # by path
 
-    def call(self, method: str, path: str, **options: Any) -> Answer:
-        if path in self._refusals:
-            raise UnexpectedResponse(HTTPStatus.FORBIDDEN.value, self._refusals[path])
+    def send(
+        self,
+        failure: Phrase | str,
+        route: Endpoint[object, BodyT],
+        *,
+        query: Mapping[str, str] | None = None,
+        body: BodyT | None = None,
+        idempotency_key: str = "",
+    ) -> Answer:
+        if refusal := self._refusals.get(route.path):
+            raise CallFailed(failure, refusal, self) from refusal
         try:
-            return self._client.call(method, path, **options)
-        except UnexpectedResponse as exc:
-            if exc.status == HTTPStatus.FORBIDDEN and not is_unknown_token(exc):
-                self._refusals[path] = exc.text
+            return super().send(failure, route, query=query, body=body, idempotency_key=idempotency_key)
+        except CallFailed as exc:
+            if status_of(exc) == HTTPStatus.FORBIDDEN and not is_unknown_token(exc.cause):
+                self._refusals[route.path] = exc.cause
             raise
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._client, name)
 
 
 class PageVerdict:
@@ -39,19 +46,16 @@ class PageVerdict:
 
     def __init__(self, api: API, reader: Client) -> None:
         """``reader`` is the client of the page, so that the checks go to the same server."""
-        self._api = copy(api)
-        self._api.client = cast("Any", _RemembersRefusals(reader))
+        self._api = _RemembersRefusals(api, reader)
 
     def read(self) -> object:
         """Return what ``/v1/operator/checks`` would answer; CommandFailed if no server answers."""
         checkup = Checkup(self._api)
-        judgement = checkup.judge()
-        checks = [check for check in judgement.checks if check not in (checkup.clock, checkup.refusal)]
-        unread = {"the CA": checkup.refusal.result} if checkup.refusal else judgement.unread
-        judgement = judgement._replace(checks=checks, unread=unread)
+        judgement = checkup.as_verdict(checkup.judge())
+        judgement = judgement._replace(checks=[check for check in judgement.checks if check is not checkup.clock])
         return {
             "Verdict": judgement.word,
             "Headline": judgement.headline,
             "Findings": as_documents(judgement.findings),
-            "NotChecked": [{"Subject": subject, "Reason": reason} for subject, reason in unread.items()],
+            "NotChecked": judgement.not_checked,
         }

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypedDict
+from typing import TYPE_CHECKING, Literal, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca, holders, hosts, revocation, servers, upgrade
 
 
 class CheckDetails(TypedDict):
@@ -11,12 +14,12 @@ class CheckDetails(TypedDict):
     Checks: list[CheckResult]
     DevMode: bool
     Partners: list[str]
-    Health: dict[str, object]
-    Forecast: dict[str, object]
-    Upgrade: dict[str, object]
-    Hosts: dict[str, object]
-    Holders: dict[str, object]
-    Revocation: dict[str, object]
+    Health: servers.Health | None
+    Forecast: ca.Forecast | None
+    Upgrade: upgrade.UpgradeStatus | None
+    Hosts: hosts.HostsStatus | None
+    Holders: holders.Holders | None
+    Revocation: revocation.RevocationStatus | None
 
 
 class CheckResult(TypedDict):
@@ -46,3 +49,4 @@ class UncheckedPart(TypedDict):
 
     Subject: str
     Reason: str
+    Code: str

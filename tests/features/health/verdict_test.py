@@ -98,7 +98,7 @@ async def test_doctor_waits_for_the_outcome_of_a_pending_fault(outcome, severity
 
         api = API(Parsed({}, ()), site.environ)
         checks = await asyncio.to_thread(
-            lambda: await_outcome(api, Checkup(api), 3, pause, lambda: sum(paused))[1].checks
+            lambda: await_outcome(Checkup(api), 3, lambda *_: None, pause, lambda: sum(paused))[1].checks
         )
 
     assert {check.code: check.severity for check in checks}.get("ServerUnreachable") == severity
@@ -180,7 +180,7 @@ async def test_a_token_sees_only_what_it_may_read(site):
 
     found = await site.checks("?details", token)
 
-    assert (found["Verdict"], found["Details"]["Hosts"]) == ("unknown", {})
+    assert (found["Verdict"], found["Details"]["Hosts"]) == ("unknown", None)
     assert found["NotChecked"] == [{"Subject": "the hosts", "Reason": "the token lacks acl:read"}]
     assert "backups" in str(found["Findings"])
     assert "writes no automatic backups" not in str(found)

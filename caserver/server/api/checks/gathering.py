@@ -5,23 +5,28 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import json
 
 from caserver.common.environment import epoch_seconds
 from caserver.errors import CaserverError, Unavailable
 from caserver.health.algorithms import has_unusual_root
-from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, LoginRisk, ManagementToken
+from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, Gap, LoginRisk, ManagementToken
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant
 from caserver.server.api.documents.debug_config import debug_config
+from caserver.server.api.documents.hosts import HostsStatus
+from caserver.server.api.documents.servers import Health
 from caserver.server.api.freshness import reached
 from caserver.server.api.handlers import algorithms, connect_ca, holders, hosts, jwts, operator, upgrade
+from caserver.server.api.handlers.holders import Holders
 from caserver.server.api.handlers.revocation import RevocationStatus
+from caserver.server.api.handlers.upgrade import UpgradeStatus
 from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.authority.cluster_servers import servers
@@ -35,10 +40,25 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, MANAGEMENT_ID
 
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
+
 AskLeader = Callable[[Request[Any]], Awaitable[Any]]
 
 _OWN_READ = Call(Options(stale=True), remote="")
 _OF_LEADER = "what only the leader knows"
+
+
+@dataclass
+class Shown:
+    """The documents behind those facts that ``?details`` also sends."""
+
+    health: Health | None = None
+    forecast: Forecast | None = None
+    upgrade: UpgradeStatus | None = None
+    hosts: HostsStatus | None = None
+    holders: Holders | None = None
+    revocation: RevocationStatus | None = None
 
 
 class Gathering:
@@ -59,7 +79,9 @@ class Gathering:
         self._may = may
         self._survey = survey
         self._tries = tries
-        self._facts = Facts(instant(epoch_seconds(node.clock)), node.log.state.level, {}, is_led=False)
+        self.shown = Shown()
+        no_roots: ca.Roots = {"ActiveRootID": "", "TrustDomain": "", "Roots": []}
+        self._facts = Facts(instant(epoch_seconds(node.clock)), node.log.state.level, no_roots, is_led=False)
 
     async def facts(self) -> Facts:
         """Return the facts. The trials come first, so that no other part shows a fault that they have found repaired."""
@@ -85,7 +107,7 @@ class Gathering:
         try:
             yield
         except CaserverError as exc:
-            self._facts.unread[subject] = exc.detail
+            self._facts.unread[subject] = Gap(exc.detail)
 
     async def _read_conditions(self) -> set[str]:
         """Read the conditions of the servers; return the names of those that have given none."""
@@ -101,7 +123,7 @@ class Gathering:
     def _note_silent(self, silent: set[str]) -> None:
         """Note the servers whose trials are unknown, unless another check names them or they have no credentials of their own."""
         facts = self._facts
-        healthy = {server["Name"] for server in facts.health.get("Servers", ()) if server["Healthy"]}
+        healthy = {server["Name"] for server in facts.servers if server["Healthy"]}
         root = self._node.log.state.active_root
         if facts.level >= ReadCondition.operation.level:
             facts.silent = sorted(silent & healthy)
@@ -118,35 +140,39 @@ class Gathering:
             facts.lag = f"{node.node_name} lacks the latest changes"
         found = await self._ask_leader(ReadServers())
         expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
-        health, _ = await asyncio.gather(operator.health_of(node, found), self._read_forecast(expiries))
-        facts.health = _plain(health)
+        self.shown.health, _ = await asyncio.gather(operator.health_of(node, found), self._read_forecast(expiries))
+        facts.health = _plain(self.shown.health)
         facts.is_led = True
         if node.log.state.cleanups:
             facts.cleanups = _plain(Cleanups.from_attributes(await self._ask_leader(ReadCleanups())))["Cleanups"]
         if is_unfinished(node.log.state):
             with suppress(CaserverError):  # as below cluster level 5; the finding remains, without step and blockers
                 report = await self._ask_leader(ReadRevocation(counts=False))
-                revocation = _plain(RevocationStatus.of(report, node.log.state))
-                facts.revocation = revocation if revocation["RootIDs"] else {}
+                revocation = RevocationStatus.of(report, node.log.state)
+                if revocation.root_ids:
+                    self.shown.revocation = revocation
+                    facts.revocation = _plain(revocation)
 
     async def _read_without_leader(self, at_start: Leadership) -> None:
         node = self._node
         facts = self._facts
         leadership = node.log.leadership  # the thread of Raft can change it between any two reads
         if leadership.leader is not None and _OF_LEADER in facts.unread:
-            facts.leader_fault = facts.unread[_OF_LEADER]
+            facts.leader_fault = facts.unread[_OF_LEADER].reason
             facts.is_cut_off = follows_same_leader(at_start, leadership)
         else:
-            facts.unread[_OF_LEADER] = "no leader is known"
+            facts.unread[_OF_LEADER] = Gap("no leader is known")
         await self._read_forecast(node.expiries())
         with self._part("the servers"):
             found = servers(await node.raft.status(), now=node.clock.now().timestamp())
-            facts.health = _plain(await operator.health_of(node, found))
+            self.shown.health = await operator.health_of(node, found)
+            facts.health = _plain(self.shown.health)
 
     async def _read_forecast(self, known: Sequence[Expiry]) -> None:
         expiries, unchecked = await connect_ca.with_other_servers(self._node, known)
         now = epoch_seconds(self._node.clock)
-        self._facts.forecast = _plain(Forecast.of(expiries, now, unchecked=unchecked))
+        self.shown.forecast = Forecast.of(expiries, now, unchecked=unchecked)
+        self._facts.forecast = _plain(self.shown.forecast)
         self._facts.notices = {
             expiry.subject: timedelta(seconds=seconds).days for expiry in expiries if (seconds := notice(expiry, now))
         }
@@ -156,7 +182,8 @@ class Gathering:
         facts = self._facts
         facts.bundle = _plain(Roots.of(node.log.state))
         facts.problems = _plain(node.ready().degraded)
-        facts.upgrade = await self._answer_of(upgrade.get_upgrade)
+        self.shown.upgrade = upgrade.status_of(node, node.log.state.level)
+        facts.upgrade = _plain(self.shown.upgrade)
         facts.keyring = await self._answer_of(operator.get_keyring)
         facts.issuer_warnings = (await self._answer_of(jwts.get_issuer))["Warnings"]
         if self._tries or has_unusual_root(facts.bundle["Roots"]):
@@ -175,11 +202,13 @@ class Gathering:
             facts.uncounted_on = node.node_name
             return
         if facts.bundle["Roots"]:
-            facts.holders = _plain(holders.holders_of(node, survey))
+            self.shown.holders = holders.holders_of(node, survey)
+            facts.holders = _plain(self.shown.holders)
         if not node.gate.mode.enabled:  # no host can join
             return
         if self._may(ACL_READ):
-            facts.hosts = _plain(await hosts.status_of(node, node.log.state.acl, survey))
+            self.shown.hosts = await hosts.status_of(node, node.log.state.acl, survey)
+            facts.hosts = _plain(self.shown.hosts)
         else:
             facts.unread[HOSTS] = NO_ACL_READ
 

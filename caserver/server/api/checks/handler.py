@@ -5,20 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 from msgspec import Meta
 
-from caserver.health.facts import Facts
 from caserver.health.judgement import Judgement, Word, judge
 from caserver.pki.checks import Check, Severity
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.checks.gathering import Gathering
-from caserver.server.api.documents.ca import Document
+from caserver.server.api.checks.gathering import Gathering, Shown
+from caserver.server.api.documents.ca import Document, Forecast
+from caserver.server.api.documents.hosts import HostsStatus
+from caserver.server.api.documents.servers import Health
 from caserver.server.api.handlers.connect_ca import check_ca
+from caserver.server.api.handlers.holders import Holders
+from caserver.server.api.handlers.revocation import RevocationStatus
+from caserver.server.api.handlers.upgrade import UpgradeStatus
 from caserver.server.state.machine.federation_apply import partners_of
 
-_Answer = Annotated[dict[str, Any], Meta(description="As the route of that name answers; empty if it was not read.")]
+_IF_READ = Meta(description="As the route of that name answers; null if it was not read.")
 
 
 class CheckResult(Document, frozen=True):
@@ -38,6 +42,7 @@ class UncheckedPart(Document, frozen=True):
 
     subject: str
     reason: str
+    code: Annotated[str, Meta(description="TooOld, NoACLRead or Failed.")]
 
 
 class CheckDetails(Document, frozen=True):
@@ -46,26 +51,26 @@ class CheckDetails(Document, frozen=True):
     checks: Annotated[tuple[CheckResult, ...], Meta(description="Also those that have passed.")]
     dev_mode: bool
     partners: Annotated[tuple[str, ...], Meta(description="Trust domains.")]
-    health: _Answer
-    forecast: _Answer
-    upgrade: _Answer
-    hosts: _Answer
-    holders: _Answer
-    revocation: _Answer
+    health: Annotated[Health | None, _IF_READ]
+    forecast: Annotated[Forecast | None, _IF_READ]
+    upgrade: Annotated[UpgradeStatus | None, _IF_READ]
+    hosts: Annotated[HostsStatus | None, _IF_READ]
+    holders: Annotated[Holders | None, _IF_READ]
+    revocation: Annotated[RevocationStatus | None, _IF_READ]
 
     @classmethod
-    def of(cls, node: NodeView, facts: Facts, judgement: Judgement) -> CheckDetails:
+    def of(cls, node: NodeView, shown: Shown, judgement: Judgement) -> CheckDetails:
         """Build the document."""
         return cls(
             checks=_results(judgement.checks),
             dev_mode=judgement.is_dev,
             partners=tuple(partner.trust_domain for partner in partners_of(node.log.state)),
-            health=facts.health,
-            forecast=facts.forecast,
-            upgrade=facts.upgrade,
-            hosts=facts.hosts,
-            holders=facts.holders,
-            revocation=facts.revocation,
+            health=shown.health,
+            forecast=shown.forecast,
+            upgrade=shown.upgrade,
+            hosts=shown.hosts,
+            holders=shown.holders,
+            revocation=shown.revocation,
         )
 
 
@@ -93,14 +98,15 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
     with_details = call.options.flag("details")
     caller = call.caller(node)
     may = partial(node.gate.allows, caller)
-    facts = await Gathering(node, partial(node.leader.execute, caller), may, node.surveyor.latest, tries=tries).facts()
+    gathering = Gathering(node, partial(node.leader.execute, caller), may, node.surveyor.latest, tries=tries)
+    facts = await gathering.facts()
     judgement = node.sightings.aged(judge(facts, with_key_exchange=tries), node.clock.monotonic())
     document = Checks(
         verdict=judgement.word,
         headline=judgement.headline,
         findings=_results(judgement.findings),
-        not_checked=tuple(UncheckedPart(subject, reason) for subject, reason in judgement.unread.items()),
-        details=CheckDetails.of(node, facts, judgement) if with_details else None,
+        not_checked=tuple(UncheckedPart(subject, gap.reason, gap.code) for subject, gap in judgement.unread.items()),
+        details=CheckDetails.of(node, gathering.shown, judgement) if with_details else None,
     )
     return json_reply(node, call, document)
 

@@ -35,7 +35,7 @@ async def get_upgrade(node: NodeView, call: Call) -> Reply:
     """Return the release of each server, and the cluster level, which is the version of the stored data."""
     call.check_datacenter(node)
     state = await fresh_state(node, call)
-    return json_reply(node, call, _status(node, state.level))
+    return json_reply(node, call, status_of(node, state.level))
 
 
 async def finish_upgrade(node: NodeView, call: Call) -> Reply:
@@ -46,10 +46,10 @@ async def finish_upgrade(node: NodeView, call: Call) -> Reply:
     call.check_datacenter(node)
     answer = await node.leader.execute(call.caller(node), FinishUpgrade())
     await reached(node, answer.index)
-    return json_reply(node, call, _status(node, answer.level))
+    return json_reply(node, call, status_of(node, answer.level))
 
 
-def _status(node: NodeView, level: int) -> UpgradeStatus:
+def status_of(node: NodeView, level: int) -> UpgradeStatus:
     """Use the links of this server: a leader of an older release cannot report levels."""
     leadership = node.log.leadership
     goal = highest_level(leadership)

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from caserver.cli import main
-from caserver.cli.ca.status import watch
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.released.status import watch
 from tests.testkit.doubles.scripted import Scripted, scripted_server
 
 OLD, NEW = "90:d2:aa:01:77", "c5:bc:bb:02:88"
