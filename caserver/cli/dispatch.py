@@ -122,7 +122,7 @@ def _require_system(command: Command, parsed: Parsed) -> None:
 
 def _explained(failure: CommandFailed) -> str:
     """Return the message of a failure. It must not blame a token that the server cannot know yet."""
-    if isinstance(failure, CallFailed) and may_lack_root(failure):
+    if isinstance(failure, CallFailed) and not is_released() and may_lack_root(failure):
         with suppress(ClientError):  # an answer that is not JSON
             if why := why_no_root(failure.api):
                 return "\n".join(each[:1].upper() + each[1:] for each in (NO_TOKENS, *why.splitlines()))

@@ -47,7 +47,7 @@ def after_failure(holder: Straggler) -> str:
     return f", after {failure}" if failure and failure != holder["Reason"] else ""
 
 
-def names_of(group: HolderGroup | Blockers) -> str:
+def names_of(group: HolderGroup) -> str:
     """Name the first holders of a member with ``Total``, ``Vanished`` and ``Named`` in one line."""
     names = [
         f"{holder['Service']} on {holder['Holder']} ({holder['Reason']}{after_failure(holder)})"
@@ -56,7 +56,11 @@ def names_of(group: HolderGroup | Blockers) -> str:
     more = group["Total"] - group["Vanished"] - len(names)
     names += [f"{more} more"] if more else []
     names += [vanished_text(group["Vanished"])] if group["Vanished"] else []
-    return ", ".join(names + (["unknown holders"] if group.get("Unknown") else []))
+    return ", ".join(names)
+
+
+def _blocker_names(blockers: Blockers) -> str:
+    return ", ".join(filter(None, [names_of(blockers), blockers["Unknown"] and "unknown holders"]))
 
 
 def check_holders(found: Holders, now: datetime) -> list[Check]:
@@ -245,7 +249,7 @@ def check_blockers(found: Holders, level: int) -> list[Check]:
         remedy = f"{blockers['Unknown']}; otherwise only revoke -force gets past them"
     elif level >= FINISHING_LEVEL and _are_all_skippable(blockers):
         remedy = "start these holders, or dismiss those that no longer run; revoke -skip-away gets past them. See: caserver holders"
-    text = f"revoke would not finish now, because it would wait for {names_of(blockers)}"
+    text = f"revoke would not finish now, because it would wait for {_blocker_names(blockers)}"
     return [finding("RevocationBlocked", "revocation", text, remedy)]
 
 
@@ -278,7 +282,7 @@ def revocation_facts(revocation: RevocationStatus) -> Iterator[tuple[str, str]]:
     if timers := [f"{_duration(timer['Seconds'])}: {timer['Text']}" for timer in revocation["Waits"]]:
         yield "Waits", "; ".join(timers)
     files = [f"the file for the partner {name}" for name in revocation["Undelivered"]]
-    if names := ", ".join(filter(None, [names_of(revocation["Blockers"]), *files])):
+    if names := ", ".join(filter(None, [_blocker_names(revocation["Blockers"]), *files])):
         total = revocation["Blockers"]["Total"] + len(files)
         yield "Blocked by", f"{total} holders: {names}" if total > 1 else names
 

@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 from caserver.cli.ca.notices import health_document, problems_of_server
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import API
+from caserver.cli.calls.api import API, CallFailed
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import STARTING, monotonic, pause
 from caserver.cli.printers import progress
 from caserver.cli.printers.output import server_now
+from caserver.client.failures import ConnectionCode
 from caserver.client.refusals import is_unknown_token
 
 _POLL = 0.25  # seconds
@@ -46,8 +47,9 @@ def wait_for_first_election(
             with redirect_stderr(io.StringIO()) as warnings:  # of servers that fail; only the last look counts
                 try:
                     stage = _stage(api, is_new=_ELECTION in waited)
-                except CommandFailed as exc:
-                    stage, failure = _LISTENER if "connection refused" in str(exc.__cause__) else None, exc
+                except CallFailed as exc:
+                    stage = _LISTENER if exc.cause.code is ConnectionCode.REFUSED else None
+                    failure = exc
             if stage is None:
                 break
             before, looked_at = looked_at, clock()  # a look takes long if another listed server is silent

@@ -12,19 +12,19 @@ from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from caserver.client.refusals import is_unknown_token
+from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
     from caserver.common.answers.servers import Degradation
 
 NO_TOKENS = "this server has no first root yet, so it accepts no token"
-_ANONYMOUS = "Permission denied: anonymous token"
 _CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # codes; the most telling one first
 
 
 def may_lack_root(failure: BaseException) -> bool:
     """Return whether a failure is the refusal of a token, which a missing first root would explain."""
     cause = failure.__cause__
-    lacks_token = isinstance(cause, UnexpectedResponse) and cause.text.startswith(_ANONYMOUS)
+    lacks_token = isinstance(cause, UnexpectedResponse) and cause.code is ErrorCode.TOKEN_REQUIRED
     return lacks_token or is_unknown_token(cause)
 
 

@@ -10,6 +10,7 @@ from caserver.cli.calls import routes
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
+from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
     from caserver.cli.calls.api import API, AnswerT
@@ -40,7 +41,7 @@ def health_document(api: API, route: Endpoint[AnswerT, Never], **query: str) -> 
         return api.ask(Action("read {path}", path=route.path), route, query=query)
     except CommandFailed as exc:
         refusal = exc.__cause__
-        if isinstance(refusal, UnexpectedResponse) and refusal.text.startswith("{"):
+        if isinstance(refusal, UnexpectedResponse) and refusal.code is ErrorCode.UNHEALTHY:
             document: AnswerT = json.loads(refusal.text)
             return document
         raise

@@ -43,7 +43,9 @@ from aiohttp.typedefs import Handler
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client import Client, ClientError, UnexpectedResponse
 from caserver.common.environment import Clock, Entropy
+from caserver.common.net import error_headers
 from caserver.common.workers import DetachedWorkers
+from caserver.errors import ErrorCode
 from caserver.server.api.page_files import HEADERS, INDEX, page_files
 
 ADDRESS = "127.0.0.1"  # not "localhost": a browser may try ::1 first, where another user can listen on the same port
@@ -221,8 +223,9 @@ class Gateway:
             if path == CHECKS and exc.status == HTTPStatus.NOT_FOUND:
                 return await self._check()
             # Health and readiness have a document with their bad news.
-            kind = "application/json" if exc.text.startswith("{") else "text/plain"
-            return web.Response(status=exc.status, text=exc.text, content_type=kind)
+            kind = "application/json" if exc.code is ErrorCode.UNHEALTHY else "text/plain"
+            headers = error_headers.encode(exc.code, exc.values)  # so the page gets codes from older servers, too
+            return web.Response(status=exc.status, text=exc.text, content_type=kind, headers=headers)
         except ClientError as exc:
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=str(exc))
         headers = {name: answer.headers[name] for name in _ANSWER_HEADERS if name in answer.headers}
