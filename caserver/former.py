@@ -83,7 +83,14 @@ _SEALED = "server.state.stored.sealed."
 # Former path -> former name in that module -> present path and name.
 NAMES = {
     "acl.gate": _moved("", _SEALED, "HMAC_KEY_PURPOSE"),
-    "cli.ca.holders": _moved("", "common.holder_times.", "SETTLE"),
+    "cli.ca.change": _moved("", "cli.calls.retries.", "patiently"),
+    "cli.ca.holders": {
+        **_moved("", "common.holder_times.", "SETTLE"),
+        **_moved("", "cli.calls.retries.", "OUTAGE_MAX persistently"),
+        **_moved("", "cli.ca.holder_wait.", "STALLED_AFTER Wait"),
+        **_moved("", "cli.ca.holder_narrator.", "awaited"),
+        **_moved("", "cli.ca.plan_texts.", "with_short_ids"),
+    },
     "api.serving.routing": {"Endpoint": "server.api.serving.routing.PathRoutes"},
     "authority.access.acl_writes": _moved("", "server.authority.writes.", "ROUNDS"),
     "authority.ca_keys": _moved("", _SEALED, "root_key_purpose"),
@@ -121,7 +128,11 @@ NAMES = {
         "HOST_METHOD": "server.state.stored.login.HOST_METHOD",
     },
     "cli.operator": _moved("", "cli.cluster.keyring.", "following hosts_text older_roots_text save_https_ca"),
-    "cli.ca.revoke": _moved("", "cli.ca.holders.", "OUTAGE_MAX STALLED_AFTER Send"),
+    "cli.ca.revoke": {
+        "OUTAGE_MAX": "cli.calls.retries.OUTAGE_MAX",
+        "STALLED_AFTER": "cli.ca.holder_wait.STALLED_AFTER",
+        "Send": "cli.ca.revoke_calls.Send",
+    },
     "client.holder_health": {"AGENT_PAUSE": "common.holder_times.PAUSE"},
     "cli.ca.status": _moved("", "cli.released.status.", "status_text watch"),
     "client.join_string": _moved("", "client.join_file.", "read_join"),

@@ -34,7 +34,7 @@ TESTS = {
     ),
     "caserver/server/state/* caserver/*/replication/* caserver/*/ca_settings/*": _CLUSTERS,
     "caserver/server/state/stored/* caserver/server/state/machine/* caserver/server/operations/*": _RELEASES,
-    "caserver/server/state/views/* caserver/server/holders/* caserver/server/node/re* caserver/cli/ca/revoke.py": _REVOCATION,
+    "caserver/server/state/views/* caserver/server/holders/* caserver/server/node/re* caserver/cli/ca/revoke*": _REVOCATION,
     "caserver/server/authority/*": f"{_CLUSTERS} fault/authority* cluster/clock* cluster/denial* cluster/pruning*",
     "caserver/server/authority/rotation/*": (
         f"{_MESH} cluster/trust* fault/rotation* fault/company_root* fault/soak* e2e/story* e2e/outdated_roots*"

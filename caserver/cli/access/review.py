@@ -19,10 +19,10 @@ from caserver.cli.access.review_printer import KINDS, Review, Reviewed, ReviewPr
 from caserver.cli.access.review_rows import LOGINS, MANAGEMENT, Row
 from caserver.cli.ca.checkup import Checkup
 from caserver.cli.ca.first_root import may_lack_root
-from caserver.cli.ca.holders import status_of
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, AnswerT, api_flags
 from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.frame.waiting import local_time

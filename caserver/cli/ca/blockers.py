@@ -1,69 +1,28 @@
-"""Names the holders that block a change, and prints the command line that gets past them."""
+"""Names the holders that block a change, and the flag that gets past them."""
 
 from __future__ import annotations
 
-import shlex
-from typing import NamedTuple
+from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holders import Report, listed, named
-from caserver.cli.calls.api import API_FLAGS
-from caserver.cli.frame.flags import DRY_RUN, Parsed
+from caserver.cli.ca.command_lines import Retry
+from caserver.cli.ca.holder_texts import HolderPrinter, named, unknown_holders
 from caserver.cli.printers.output import counted
-from caserver.common.text.quoting import printable, without_password
+from caserver.cli.printers.references import command_name, translated
 from caserver.health.holders import unserved
+
+if TYPE_CHECKING:
+    from caserver.common.answers.holders import Blockers, Holders
+    from caserver.common.answers.revocation import RevocationStatus
 
 BLOCKS = "Holder that blocks"
 _FORCE_COST = "A program that is cut off still accepts the stolen leaves, and may refuse honest peers"
 
 
-class Retry(NamedTuple):
-    """The command to which advice adds a flag."""
-
-    line: str = "caserver connect ca revoke -continue"
-    may_skip: bool = False  # the cluster level has -skip-away
-
-    def adding(self, *flags: str) -> str:
-        """Return an indented line to copy."""
-        present = shlex.split(self.line)
-        return "  " + " ".join([self.line, *(flag for flag in flags if flag not in present)])
-
-
-def same_line(words: str, parsed: Parsed) -> str:
-    """Return the command of a dry run for a shell, without -dry-run."""
-    return _line(words, parsed, [name for name in parsed.given if name != DRY_RUN.name])
-
-
-def next_line(words: str, parsed: Parsed, *kept: str) -> str:
-    """Return another command for a shell. It has the user's flags that reach the servers, and the ``kept`` ones."""
-    wanted = {*kept, *(flag.name for flag in API_FLAGS)}
-    return _line(words, parsed, [name for name in parsed.given if name in wanted])
-
-
-def _line(words: str, parsed: Parsed, names: list[str]) -> str:
-    flags = []
-    for name in names:
-        value = parsed.given[name]
-        if isinstance(value, bool):
-            flags += [f"-{name}"] if value else []
-        elif (name, value) != ("format", "text"):
-            values = value if isinstance(value, list) else [value]
-            flags += [f"-{name}={shlex.quote(_shown(name, text))}" for text in values]
-    return " ".join(["caserver", words, *flags])
-
-
-def _shown(flag: str, value: str) -> str:
-    """Keep secrets out of the output, which often ends in a log."""
-    if flag == "token" and value:
-        return "TOKEN"
-    return printable(without_password(value) if flag == "http-addr" else value)
-
-
-def revocation_blockers(report: Report, retry: Retry, *, force: bool) -> list[str]:
+def revocation_blockers(report: RevocationStatus, retry: Retry, printer: HolderPrinter, *, force: bool) -> list[str]:
     """Return paragraphs about all that a revocation will wait for in vain. The texts must be escaped."""
     blockers = report["Blockers"]
     found = named(blockers, "Holder that -force cuts off" if force else BLOCKS)
-    if blockers["Unknown"]:
-        found.append(f"It is unknown who else needs the old roots: {blockers['Unknown']}.")
+    found += unknown_holders(blockers["Unknown"], "the old roots")
     if found and force:
         found.append(f"-force does not wait for them. {_FORCE_COST}.")
     elif found:
@@ -72,16 +31,16 @@ def revocation_blockers(report: Report, retry: Retry, *, force: bool) -> list[st
             *found,
             *ways_past(blockers, retry),
         ]
-    return [*found, *_unawaited(report), *unsure(blockers)]
+    return [*found, *_unawaited(report, printer), *unsure(blockers)]
 
 
-def _unawaited(report: Report) -> list[str]:
+def _unawaited(report: RevocationStatus, printer: HolderPrinter) -> list[str]:
     """Name the programs that a revocation breaks if they still run, because no agent gives them the new root."""
     removed = unserved(report)
-    return listed(removed, len(removed), "Holder that nothing waits for")
+    return printer.listed(removed, len(removed), "Holder that nothing waits for")
 
 
-def ways_past(blockers: Report, retry: Retry) -> list[str]:
+def ways_past(blockers: Blockers, retry: Retry) -> list[str]:
     """Return the narrowest flag that gets a revocation past each kind of blocker, with its cost."""
     skippable = blockers["Skippable"] if retry.may_skip else 0
     others = blockers["Total"] - skippable
@@ -95,7 +54,7 @@ def ways_past(blockers: Report, retry: Retry) -> list[str]:
     if others or blockers["Unknown"]:
         kinds = [counted(others, "other holder" if skippable else "holder")] if others else []
         kinds += ["the unknown holders"] if blockers["Unknown"] else []
-        remedy = "Repair what you can" if others else "Check your services with `caserver connect ca doctor -tls`"
+        remedy = "Repair what you can" if others else f"Check your services with `{command_name('doctor')} -tls`"
         found.append(
             f"{remedy}. Otherwise only -force gets past {' and '.join(kinds)}.\n{_FORCE_COST}. To accept that, run:\n"
             + retry.adding("-force")
@@ -103,17 +62,17 @@ def ways_past(blockers: Report, retry: Retry) -> list[str]:
     return found
 
 
-def rotation_blockers(holders: Report, retry: Retry, *, skips_away: bool) -> list[str]:
+def rotation_blockers(holders: Holders, retry: Retry, *, skips_away: bool) -> list[str]:
     """Return paragraphs about the holders that will not follow a rotation; none if the server does not know them."""
     if not (blockers := holders.get("Blockers")):
         return []
     if skips_away:
-        blockers = without_skippable(blockers)
+        blockers = _without_skippable(blockers)
     found = named(blockers, BLOCKS)
     if found:
         found.insert(0, "These holders will not follow the rotation now, so they block -wait.")
     if blockers["Unknown"]:
-        found.append(f"Unknown holders block -wait: {blockers['Unknown']}.")
+        found.append(f"Unknown holders block -wait: {translated(blockers['Unknown'])}.")
     return [*found, *skip_advice(blockers["Skippable"], retry), *unsure(blockers)]
 
 
@@ -122,14 +81,14 @@ def skip_advice(away: int, retry: Retry) -> list[str]:
     return [f"To wait for all but {_away(away)}, run:\n{retry.adding('-wait', '-skip-away')}"] if away else []
 
 
-def without_skippable(blockers: Report) -> Report:
+def _without_skippable(blockers: Blockers) -> Blockers:
     """Return the blockers that remain with -skip-away."""
     remaining = [holder for holder in blockers["Named"] if not holder["IsSkippable"]]
     total = blockers["Total"] - blockers["Skippable"]
     return {**blockers, "Total": total, "Named": remaining, "Vanished": 0, "Skippable": 0}
 
 
-def unsure(blockers: Report) -> list[str]:
+def unsure(blockers: Blockers) -> list[str]:
     """Say that the list of blockers may be incomplete."""
     if not blockers["Unsure"]:
         return []

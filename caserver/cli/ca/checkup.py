@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Self
 
 from caserver.cli.ca import older_facts
 from caserver.cli.ca.first_root import NO_TOKENS, cause_of_no_root, may_lack_root, why_no_root
-from caserver.cli.ca.holders import status_of
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import local_time

@@ -4,40 +4,48 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import unsure
-from caserver.cli.ca.follow import SKIP_AWAY, holders_of, is_done, require_presence, require_wait, wait_for_holders
-from caserver.cli.ca.holders import Report, cluster_level, counts, listed, named, require_level
+from caserver.cli.ca.follow import SKIP_AWAY, Following, is_done, wait_for_holders
+from caserver.cli.ca.holder_texts import HolderPrinter, named, unknown_holders
+from caserver.cli.ca.holders import holders_of, name_of
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
-from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Parsed, Subject, Takes, UsageError
+from caserver.cli.calls.levels import cluster_level, require_level
+from caserver.cli.frame.failures import Phrase
+from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.printers.output import counted, format_flag, show, with_short_remedies
 from caserver.cli.printers.results import conclude, show_data
-from caserver.common.text.values import Kind
 from caserver.health.holders import vanished_text
 
-_FAILURE = "Error dismissing the holder"
+if TYPE_CHECKING:
+    from caserver.common.answers.holders import HolderGroup, Holders, Straggler
+
+_FAILURE = Phrase("Error dismissing the holder")
+_PRINTER = HolderPrinter()
 _FORMAT = format_flag("text", "json")
-_NOBODY: Report = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks
+_NOBODY: HolderGroup = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> int:
-    require_wait(parsed)
+    following = Following.parse(parsed)
     api = API(parsed, environ)
     report = holders_of(api, "This server does not know the holders; upgrade it to release 0.4.0 or later")
-    if not parsed.switch("wait"):
+    if not following.waits:
         show(parsed, with_short_remedies(report), _list_text)
         return 0
-    require_presence(parsed, report)
-    report = wait_for_holders(parsed, api)
+    following.require_presence(report)
+    report = wait_for_holders(parsed, api, following, _PRINTER)
     conclude(parsed, with_short_remedies(report))
-    return 0 if is_done(report, skips_away=parsed.switch(SKIP_AWAY.name)) else 1
+    return 0 if is_done(report, skips_away=following.skips_away) else 1
 
 
-def _list_text(report: Report) -> str:
+def _list_text(report: Holders) -> str:
     away = report.get("Away", _NOBODY)
-    holders: dict[tuple[str, str], Report] = {}
+    holders: dict[tuple[str, str], Straggler] = {}
     for holder in (*report["Holders"], *report.get("CutOff", _NOBODY)["Named"], *away["Named"]):
-        holders.setdefault((holder["Service"], holder["Holder"]), holder)
+        holders.setdefault(name_of(holder), holder)
     totals = {"failing": report["Failing"], "behind": report["HoldersBehind"], "away": away["Total"]}
     summary = ", ".join(f"{number} {state}" for state, number in totals.items() if number)
     head = (
@@ -45,18 +53,18 @@ def _list_text(report: Report) -> str:
         if summary
         else "No holder is known to fail, or to be behind or away."
     )
-    found = ["\n".join([head, *counts(report)])]
-    found += listed(list(holders.values()), max(totals.values()), "Holder", vanished=away["Vanished"])
+    found = ["\n".join([head, *_PRINTER.counts(report)])]
+    found += _PRINTER.listed(list(holders.values()), max(totals.values()), "Holder", vanished=away["Vanished"])
     found += named(_without(report.get("Unverified", _NOBODY), holders), "Holder that is not verified")
-    found += [f"It is unknown who else needs an old root: {report['Unknown']}."] if report["Unknown"] else []
+    found += unknown_holders(report["Unknown"], "an old root")
     if "Blockers" not in report:
         return "\n\n".join([*found, "The servers know who is away when all of them run release 0.5.0."])
     return "\n\n".join(found + unsure(report["Blockers"]))
 
 
-def _without(group: Report, shown: Mapping[tuple[str, str], Report]) -> Report:
+def _without(group: HolderGroup, shown: Mapping[tuple[str, str], Straggler]) -> HolderGroup:
     """Return the holders of a group that the first table does not have."""
-    others = [holder for holder in group["Named"] if (holder["Service"], holder["Holder"]) not in shown]
+    others = [holder for holder in group["Named"] if name_of(holder) not in shown]
     unnamed = group["Total"] - group["Vanished"] - len(group["Named"])
     return {"Total": len(others) + unnamed, "Vanished": 0, "Named": others}
 
@@ -69,11 +77,11 @@ def _dismiss(parsed: Parsed, environ: Mapping[str, str]) -> None:
     is_plan = parsed.switch(DRY_RUN.name)
     query = {"name": parsed.arguments[0]} if parsed.arguments else {"vanished": "true"}
     query |= {"plan": "true"} if is_plan else {}
-    dismissed = api.call(_FAILURE, "PUT", "/v1/connect/ca/dismiss", query=query).json()
+    dismissed = api.ask(_FAILURE, routes.PUT_CA_DISMISS, query=query)
     show_data(parsed, with_short_remedies(dismissed), partial(_dismissed_text, is_plan=is_plan))
 
 
-def _dismissed_text(dismissed: Report, *, is_plan: bool) -> str:
+def _dismissed_text(dismissed: HolderGroup, *, is_plan: bool) -> str:
     if not (total := dismissed["Total"]):
         return "Nothing changes: no such holder is left to dismiss."
     names = [f"{holder['Service']} on {holder['Holder']}" for holder in dismissed["Named"]]

@@ -18,23 +18,6 @@ if TYPE_CHECKING:
     from caserver.common.answers.servers import Degradation
 
 
-def unreachable_partners(api: API, warnings: list[str]) -> list[str]:
-    """Return a warning for each caserver whose confirmation a revocation would wait for in vain.
-
-    ``warnings`` are those of its plan. They name the partners that confirm, so other clusters need no further request.
-    """
-    if not any("partners" in each for each in warnings):
-        return []
-    with suppress(CommandFailed):
-        return [
-            f"the last fetch from the partner {each['TrustDomain']} has failed ({each['Error']}). The revocation waits "
-            "for its confirmation; repair that first, or -force cuts it off"
-            for each in api.get("", "/v1/connect/ca/partners").get("Partners", ())
-            if each["Error"] and each["TrustsUs"]
-        ]
-    return []
-
-
 def health_document(api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT:
     """Return the JSON answer, also if its status says that something is wrong."""
     try:

@@ -7,10 +7,10 @@ from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
 
-from caserver.cli.ca.holders import status_of
 from caserver.cli.ca.notices import health_document, optional
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.calls.retries import status_of
 from caserver.cli.cluster.upgrade import NoLevels, read_upgrade
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed

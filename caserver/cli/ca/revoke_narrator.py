@@ -2,109 +2,117 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from caserver.cli.ca.blockers import Retry, revocation_blockers
-from caserver.cli.ca.holders import NEW_LEAVES, Report, Told, with_short_ids
-from caserver.cli.frame.style import is_released
-from caserver.cli.printers.output import counted, escaped, warning
+from caserver.cli.ca.blockers import revocation_blockers
+from caserver.cli.ca.command_lines import Retry
+from caserver.cli.ca.holders import is_withdrawn
+from caserver.cli.ca.revoke_notes import warnings_of, with_warnings
+from caserver.cli.ca.revoke_texts import RevocationPrinter
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.printers.output import complain, counted, escaped, warning
+from caserver.cli.printers.references import translated
+from caserver.common.former_sentences.notes import notes_of
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 
-GOALS = {"rotate": NEW_LEAVES, "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
-UNFINISHED = "The revocation may be unfinished; repeat the command"
-# Beginnings of the warnings that short names print last. They print all others at once.
-AT_START = "programs that read roots only at their start"
-_OPEN = "connections that are open stay open"
-_FROM_LOGIN = "the token comes from a login"  # last, because the thief may be back already
-_SESSIONS = (
-    "TLS sessions can stay valid, too; if a program reads ticket keys from a file, replace them before the restart"
-)
-# The verbs in the steps of a report.
-_VERB = re.compile(r"(?:^|(?<=\. )|(?<=, and ))(Delet|Replac|Remov|Distrust|Block|eras)e?(?= )")
-_ADVICE = re.compile(r"(  \S.*?)((?: \S+/\S+)+)(  # .+)?")  # command, workloads and comment
+if TYPE_CHECKING:
+    from caserver.common.answers.revocation import RevocationStatus
 
 
 class Narrator:
     """Tells the operator what is new in each answer."""
 
-    def __init__(self, tell: Callable[[str], None], retry: Retry, *, force: bool) -> None:
-        self._tell = tell
+    def __init__(self, tell: Callable[[str], None], printer: RevocationPrinter, retry: Retry, *, force: bool) -> None:
+        self.tell = tell
+        self.waits = printer.holders.narrator(tell)
+        self._postponed: list[str] = []  # warnings that the result shows
+        self._printer = printer
+        self._warnings: list[Note] = []  # of all answers
         self._retry = retry
         self._force = force
         self._steps = set[str]()
         self._advised = set[tuple[str, str, str]]()
         self._is_withdrawn = False
         self._is_repetition = False
-        self.told = Told()
-        self.warnings: list[str] = []  # of all answers
-        self.postponed: list[str] = []  # warnings that the caller must print
 
-    def note(self, report: Report, *, is_first: bool = False) -> None:
+    def note(self, report: RevocationStatus, *, is_first: bool = False) -> None:
         """Print the steps and new warnings of an answer, and the blockers of the first one."""
-        self.steps(report["Steps"])
+        self.steps(notes_of(report["Steps"], report.get("StepCodes")))
         self._is_repetition |= bool(report.get("IsRepetition"))
         if is_withdrawn(report) and not self._is_withdrawn:  # a holder that was named must now act a second time
-            self.told.forget_holders()
+            self.waits.forget_holders()
         self._is_withdrawn = is_withdrawn(report)
         if is_first and report["RootIDs"] and "Blockers" in report:
             self._announce(escaped(report))
         # Warn now: some warnings need action before the end, and an interruption would lose them.
-        for text in report["Warnings"]:
-            if text in self.warnings:
-                continue
-            self.warnings.append(text)
-            if text.startswith((_OPEN, AT_START, _FROM_LOGIN)) and not is_released():
-                self.postponed.append(with_sessions(text))
-            else:
-                self._tell(warning(escaped(text)))
+        for note in warnings_of(report):
+            if note not in self._warnings:
+                self._warn(note)
 
-    def result(self, report: Report) -> Report:
+    def _warn(self, note: Note) -> None:
+        self._warnings.append(note)
+        line = warning(escaped(self._printer.warning(note)))
+        if note.code in self._printer.last_warnings:
+            self._postponed.append(line)
+        else:
+            self.tell(line)
+
+    def result(self, report: RevocationStatus) -> RevocationStatus:
         """Return the last answer with the facts that only earlier answers had."""
-        return {**report, "Warnings": self.warnings} | ({"IsRepetition": True} if self._is_repetition else {})
+        if self._is_repetition:
+            report = {**report, "IsRepetition": True}
+        return with_warnings(report, self._warnings)
 
-    def steps(self, steps: Iterable[str]) -> None:
+    @contextmanager
+    def on_failure(self, last_words: Callable[[], str]) -> Iterator[None]:
+        """Print the postponed warnings if the command ends without a result, and ``last_words`` after an interruption."""
+        try:
+            yield
+        except (KeyboardInterrupt, CommandFailed, OSError) as exc:  # OSError: the output cannot be written
+            for line in self._postponed:
+                complain(line)
+            if not isinstance(exc, CommandFailed):
+                complain(f"\n{last_words()}")
+            raise
+
+    def steps(self, steps: Iterable[Note]) -> None:
         """Print the steps that were not printed yet."""
         for step in steps:
-            if step not in self._steps:
-                self._steps.add(step)
-                self._tell(_done(escaped(step)))
+            if step.key not in self._steps:
+                self._steps.add(step.key)
+                self.tell(escaped(self._printer.step(step)))
 
-    def _announce(self, report: Report) -> None:
+    def _announce(self, report: RevocationStatus) -> None:
         if skipped := report["Skipped"]["Total"]:
-            self._tell(f"Skipping {counted(skipped, 'holder that is away', 'holders that are away')}.")
-        if paragraphs := revocation_blockers(report, self._retry, force=self._force):
+            self.tell(f"Skipping {counted(skipped, 'holder that is away', 'holders that are away')}.")
+        if paragraphs := revocation_blockers(report, self._retry, self._printer.holders, force=self._force):
             if report["Finishes"] and not self._force:
                 paragraphs.append("You can press Ctrl-C to run another command: the revocation continues.")
-            self._tell("\n" + "\n\n".join(paragraphs) + "\n\n")
-        self.told.add(report["Blockers"]["Named"])
+            self.tell("\n" + "\n\n".join(paragraphs) + "\n\n")
+        self.waits.remember(report["Blockers"]["Named"])
 
-    def advise(self, report: Report) -> None:
+    def advise(self, report: RevocationStatus) -> None:
         """Name each workload to restart once. Those beyond the first ones, or of a signer with a new token, come later."""
         if self._force or not report.get("PodSeconds"):
             return
-        advice = escaped(report["PodAdvice"])
+        advice = notes_of(escaped(report["PodAdvice"]), escaped(report.get("PodAdviceCodes")))
         is_first = not self._advised
         if is_first:
             after = "the leader goes on by itself." if report.get("Finishes") else f"go on with: {self._retry.line}"
-            self._tell("\n".join([*advice, f"This command waits for them. After Ctrl-C, {after}"]))
-        for command, names, cluster in (found.groups("") for found in map(_ADVICE.fullmatch, advice) if found):
-            new = [name for name in names.split() if (command, name, cluster) not in self._advised]
-            self._advised.update((command, name, cluster) for name in new)
-            if new and not is_first:
-                self._tell(f"Also restart:\n{command} {' '.join(new)}{cluster}")
+            self.tell("\n".join([*map(translated, advice), f"This command waits for them. After Ctrl-C, {after}"]))
+        for note in advice:
+            if note.code is NoteCode.RESTART_PODS and (line := self._further_restart(note)) and not is_first:
+                self.tell(f"Also restart:\n  {line}")
 
-
-def with_sessions(text: str) -> str:
-    """Add TLS sessions to the warning about open connections. JSON and the released spelling must keep their sentence."""
-    return f"{text}. {_SESSIONS}" if text.startswith(_OPEN) and not is_released() else text
-
-
-def _done(step: str) -> str:
-    if is_released():
-        return f"Done: {step}"
-    return with_short_ids(_VERB.sub(r"\1ed", step) if _VERB.match(step) else f"Done: {step}")
-
-
-def is_withdrawn(report: Report) -> bool:
-    """Return whether the old roots have left the trust bundle."""
-    return report.get("Step") == "withdraw"
+    def _further_restart(self, advice: Note) -> str:
+        """Return the command line for the workloads that were not named yet; empty if there is none."""
+        command = advice.value("command")
+        comment = advice.value("comment")
+        new = [name for name in advice.names("workloads") if (command, name, comment) not in self._advised]
+        if not new:
+            return ""
+        self._advised.update((command, name, comment) for name in new)
+        return " ".join([command, *new]) + (f"  # {comment}" if comment else "")

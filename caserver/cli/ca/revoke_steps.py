@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import ceil
+from typing import TYPE_CHECKING
 
-from caserver.cli.ca.blockers import Retry
-from caserver.cli.ca.holders import Report, Send, Wait, persistently
-from caserver.cli.ca.revoke_narrator import GOALS, UNFINISHED, Narrator, is_withdrawn
+from caserver.cli.ca.holder_wait import Wait
+from caserver.cli.ca.holders import Progress, is_withdrawn
+from caserver.cli.ca.revoke_calls import UNFINISHED, Send
+from caserver.cli.ca.revoke_narrator import Narrator
+from caserver.cli.calls.retries import persistently
 from caserver.common.holder_times import SETTLE
+
+if TYPE_CHECKING:
+    from caserver.common.answers.revocation import RevocationStatus
 
 _LATE = 3  # seconds after the window from which a holder was not merely the last one
 
@@ -21,28 +27,25 @@ class Run:
         self,
         send: Send,
         pause: Callable[[float], None],
-        tell: Callable[[str], None],
+        narrator: Narrator,
         *,
         force: bool,
         settle: float | None,
-        retry: Retry | None = None,
     ) -> None:
-        """``send`` makes one request, ``pause`` waits for seconds, and ``tell`` prints a line of progress.
+        """``send`` makes one request, and ``pause`` waits for seconds.
 
         Without ``settle``, only unverified holders get time to load their files.
         """
         self._send = send
         self._pause = pause
-        self._tell = tell
         self._force = force
         self._settle = settle
-        self._narrator = Narrator(tell, retry or Retry(), force=force)
-        self.postponed = self._narrator.postponed
+        self._narrator = narrator
         self._delivered: dict[str, str] = {}  # part of each request, while the bundle stays the same
         self._bundle: object = None  # its roots, and whether they are withdrawn
         self._unknown = ""  # before the withdrawal; afterwards, the servers know nothing of those leaves
 
-    def finish(self, query: Mapping[str, str]) -> Report:
+    def finish(self, query: Mapping[str, str]) -> RevocationStatus:
         """Return the last report, with the warnings of all. It has ``RootIDs`` if the revocation is unfinished."""
         self._delivered = {name: value for name, value in query.items() if name == "delivered"}
         report = self._ask(query, is_first=True)
@@ -52,7 +55,7 @@ class Run:
                 self._settle_at_the_end(report)
         return self._narrator.result({**report, "Unknown": report["Unknown"] or self._unknown})
 
-    def _take_steps(self, report: Report) -> Report:
+    def _take_steps(self, report: RevocationStatus) -> RevocationStatus:
         shortened = None
         while report["RootIDs"]:
             roots = report["RootIDs"]
@@ -60,7 +63,7 @@ class Run:
             report, loading = self._wait_for_holders(report)
             if report["RootIDs"] == roots and self._may_go_on(report) and loading and not is_withdrawn(report):
                 files = "the new root" if step == "shorten" else "their new chains"
-                self._tell(f"Waiting {ceil(loading)} s until services have loaded {files}.")
+                self._narrator.tell(f"Waiting {ceil(loading)} s until services have loaded {files}.")
                 self._pause(loading)
                 report = self._look(report)
             elif report["RootIDs"] == roots and not self._may_go_on(report):
@@ -71,40 +74,41 @@ class Run:
                 shortened = roots if report["MayWithdraw"] or report.get("Step", "rotate") != "rotate" else None
         return report
 
-    def _settle_at_the_end(self, report: Report) -> None:
+    def _settle_at_the_end(self, report: RevocationStatus) -> None:
         """Give unverified programs time to drop the old roots. A reload command may end before its program has loaded them."""
         if "Unverified" in report:
             is_unverified = bool(report["Unverified"]["Total"])
         else:
-            is_unverified = any(report.get(kind) for kind in ("Unchecked", "Written", "Unable"))
+            is_unverified = bool(report.get("Unchecked") or report.get("Written") or report.get("Unable"))
         seconds = SETTLE if self._settle is None else self._settle
         if is_unverified and seconds:
-            self._tell(f"Waiting {ceil(seconds)} s until services have loaded the new trust bundle.")
+            self._narrator.tell(f"Waiting {ceil(seconds)} s until services have loaded the new trust bundle.")
             self._pause(seconds)
 
-    def _may_go_on(self, report: Report) -> bool:
+    def _may_go_on(self, report: RevocationStatus) -> bool:
         return self._force or bool(report["MayWithdraw"])
 
-    def _wait_for_holders(self, report: Report) -> tuple[Report, float]:
+    def _wait_for_holders(self, report: RevocationStatus) -> tuple[RevocationStatus, float]:
         """Wait until no holder is behind, or until nothing has changed for a while.
 
         Also return the seconds that programs may still need to load their files. Hosts get the new root at the rotation, but a
         holder that moves after the window may have got it just now.
         """
-        wait, roots = Wait(report, self._pause, self._tell, self._narrator.told), report["RootIDs"]
+        wait = Wait(Progress.of_revocation(report), self._pause, self._narrator.waits)
+        roots = report["RootIDs"]
         overdue = waited = 0.0
         while report["RootIDs"] == roots and self._is_worth_waiting(report) and not wait.has_stalled:
             self._narrator.advise(report)
-            seconds = wait.pause(report, report["Behind"], GOALS[report.get("Step", "rotate")])
+            seconds = wait.pause(Progress.of_revocation(report))
             before, report = report, self._look(report)
-            has_moved = wait.note(report, is_patient=not self._force)
+            has_moved = wait.note(Progress.of_revocation(report), is_patient=not self._force)
             overdue = 0 if report["ReissueSeconds"] else overdue + max(0, seconds - before["ReissueSeconds"])
             is_seen = report.get("Unable") == 0 or report.get("Step", "rotate") != "rotate"
             waited = 0 if has_moved and (is_seen or overdue > _LATE) else waited + seconds
         settle = self._settle if self._settle is not None else _default_settle(report)
         return report, max(0.0, settle - waited)
 
-    def _is_worth_waiting(self, report: Report) -> bool:
+    def _is_worth_waiting(self, report: RevocationStatus) -> bool:
         if self._force and "Moving" in report:
             return bool(report["Moving"] or (report["ReissueSeconds"] and not report["MayWithdraw"]))
         if report["MayWithdraw"] or report["ReissueSeconds"]:
@@ -115,11 +119,11 @@ class Run:
             or not report["Behind"]
         )
 
-    def _look(self, last: Report) -> Report:
+    def _look(self, last: RevocationStatus) -> RevocationStatus:
         """Ask how far the holders are. With force, a server of release 0.3.0 would not say that some are still moving."""
         return self._ask({"force": "true"} if self._force and "Moving" in last else {})
 
-    def _ask(self, query: Mapping[str, str], *, is_first: bool = False) -> Report:
+    def _ask(self, query: Mapping[str, str], *, is_first: bool = False) -> RevocationStatus:
         """Send a request until a leader answers it. That is safe: a repeated request continues."""
         send = partial(self._send, {**query, **self._delivered})
         report = persistently(send, self._pause, UNFINISHED, is_first=is_first)
@@ -132,7 +136,8 @@ class Run:
         return report
 
 
-def _default_settle(report: Report) -> float:
+def _default_settle(report: RevocationStatus) -> float:
     """A reload command may end before its program has loaded anything. Older servers do not say who has only that."""
     is_confirmed = report.get("Confirmed") and not (report["Written"] or report["Unable"] or report["Unknown"])
-    return 0.0 if is_confirmed and not report.get("Unverified", {}).get("Total") else SETTLE
+    is_unverified = "Unverified" in report and report["Unverified"]["Total"]
+    return 0.0 if is_confirmed and not is_unverified else SETTLE

@@ -5,17 +5,23 @@ A report lacks ``Blockers``, ``Skipped``, ``Unverified`` and ``CutOff`` while a 
 
 from __future__ import annotations
 
-import re
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
-from caserver.cli.ca.blockers import Retry, revocation_blockers, ways_past
-from caserver.cli.ca.holders import BEHIND, Report, awaited_count, counts, left_out, listed, named, without_repeats
-from caserver.cli.ca.revoke_narrator import AT_START, is_withdrawn, with_sessions
-from caserver.cli.frame.style import is_released
+from caserver.cli.ca.blockers import revocation_blockers, ways_past
+from caserver.cli.ca.command_lines import Retry
+from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, named, unknown_holders, without_repeats
+from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
+from caserver.cli.ca.revoke_notes import in_past_tense, stolen_of, warnings_of
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, warning
+from caserver.cli.printers.references import command_name, translated
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 
-_UNCONFIRMED = ("Unchecked", "Written", "Unable", "HoldersBehind", "Unknown")
-_RESERVATIONS = ("Behind", "Unknown", "ValidUntil", "IsRepetition")
+if TYPE_CHECKING:
+    from caserver.common.answers.revocation import RevocationStatus
+
 _REPEATED = (
     "This run has revoked nothing new. The revocation that an earlier run began has this result:\n{}\n"
     "Leaves under the new root still work. If they were stolen, too, run the command once more."
@@ -24,158 +30,203 @@ _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
 )
-_UNCHECKED = (
-    "For {} of the holders that are not behind, no check has seen that the program has dropped the old roots.\n"
-    "A reload can succeed and load nothing. To be sure, restart each program that reads files and has no check,\n"
-    "or that does not show its roots. See: caserver help stolen-host"
-)
 _RESTART = (
     "for {}, no check has seen that the program dropped the old root.\n"
     "         To be sure, restart such programs. See: caserver help stolen-host"
 )
+_SESSIONS = (
+    "TLS sessions can stay valid, too; if a program reads ticket keys from a file, replace them before the restart"
+)
 
 
-def plan_text(report: Report, retry: Retry, *, force: bool) -> str:
-    """Return the steps of a dry run, and who would block them."""
-    steps = "\n".join(f"{number}. {step}" for number, step in enumerate(report["Steps"], 1))
-    found = (
-        ["Nothing has changed yet. The plan:", steps] if steps else [f"Nothing is left to do for {_stolen(report)}."]
-    )
-    if force and report["RootIDs"]:
-        found.append("With -force, holders that stay behind or unknown are cut off.")
-    if "Blockers" not in report or not report["RootIDs"]:
-        return "\n\n".join([*found, *_holders(report, BEHIND), *_warnings(report)])
-    if not steps:
-        found[0] = "Nothing has changed yet. The old roots are withdrawn, and the holders have yet to confirm that."
-    found += _warnings(report)
-    found += named(report["Skipped"], "Holder that is skipped")
-    found += _pods(report)
-    found += [f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]]
-    return "\n\n".join(without_repeats(found + revocation_blockers(report, retry, force=force)))
+class RevocationPrinter:
+    """Describes a revocation for people."""
 
-
-def result_text(report: Report, postponed: list[str], retry: Retry) -> str:
-    """Return the result, then the warnings that were not printed yet."""
-    if report["RootIDs"]:
-        colour = Colour.BAD
-        details = [*_holders(report, BEHIND), *_next_steps(report, retry)]
-    else:
-        colour = Colour.WARNING if any(map(report.get, _RESERVATIONS)) else Colour.GOOD
-        details = _holders(report, "Holder that is cut off")
-        details += [_CUT_OFF] if _has_cut_off(report) else []
-        details = without_repeats(details + left_out(report))
-    if is_released():
-        return "\n\n".join([f"\n{_headline(report)}", *counts(report), *details, *_released_reminders(report)])
-    lines = [warning(text) for text in _last_warnings(report, postponed)]
-    lines += ["The earlier warnings above apply, too."] if len(report["Warnings"]) > len(postponed) else []
-    head = "\n".join(["", paint(_headline(report), colour), *counts(report)])
-    return "\n\n".join(filter(None, [head, *details, "\n".join(lines)]))
-
-
-def hold_text(report: Report, retry: Retry) -> str:
-    """Return the answer to -hold."""
-    if not report["RootIDs"]:
-        return f"Nothing is on hold: the revocation of {_stolen(report)} has finished."
-    return (
-        f"The revocation of {_stolen(report)} is on hold. Services may still accept the stolen leaves.\n"
-        f"To let the leader go on, run:\n{retry.adding()}"
+    holders = HolderPrinter()
+    # These warnings follow the result; all others are printed at once. After a login, the thief may be back already.
+    last_warnings: Sequence[NoteCode] = (
+        NoteCode.CONNECTIONS_STAY_OPEN,
+        NoteCode.ROOTS_READ_AT_START,
+        NoteCode.HOST_CAN_LOG_IN,
+        NoteCode.SUBJECT_CAN_LOG_IN,
     )
 
+    def plan(self, report: RevocationStatus, retry: Retry, *, force: bool) -> str:
+        """Return the steps of a dry run, and who would block them."""
+        steps = "\n".join(f"{number}. {step}" for number, step in enumerate(report["Steps"], 1))
+        found = (
+            ["Nothing has changed yet. The plan:", steps]
+            if steps
+            else [f"Nothing is left to do for {self._stolen(report)}."]
+        )
+        if force and report["RootIDs"]:
+            found.append("With -force, holders that stay behind or unknown are cut off.")
+        if "Blockers" not in report or not report["RootIDs"]:
+            return "\n\n".join([*found, *self._holders(report, BEHIND), *self._warnings(report)])
+        if not steps:
+            found[0] = "Nothing has changed yet. The old roots are withdrawn, and the holders have yet to confirm that."
+        found += self._warnings(report)
+        found += named(report["Skipped"], "Holder that is skipped")
+        found += _pods(report)
+        found += [
+            f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]
+        ]
+        return "\n\n".join(without_repeats(found + revocation_blockers(report, retry, self.holders, force=force)))
 
-def _released_reminders(report: Report) -> list[str]:
-    if report["RootIDs"]:
+    def step(self, step: Note) -> str:
+        """Return the line for a step that is done."""
+        return in_past_tense(step)
+
+    def warning(self, note: Note) -> str:
+        """Return the text of a warning."""
+        if note.code is NoteCode.CONNECTIONS_STAY_OPEN:
+            return f"{translated(note)}. {_SESSIONS}"
+        return translated(note)
+
+    def result(self, report: RevocationStatus, retry: Retry) -> str:
+        """Return the result, then the warnings that were not printed yet."""
+        counts = self.holders.counts(report, Progress.of_revocation(report).skipped)
+        head = "\n".join(["", paint(self._headline(report), _colour(report)), *counts])
+        reminders = "\n".join(self._reminders(report))
+        return "\n\n".join(filter(None, [head, *self._details(report, retry), reminders]))
+
+    def hold(self, report: RevocationStatus, retry: Retry) -> str:
+        """Return the answer to -hold."""
+        if not report["RootIDs"]:
+            return f"Nothing is on hold: the revocation of {self._stolen(report)} has finished."
+        return (
+            f"The revocation of {self._stolen(report)} is on hold. Services may still accept the stolen leaves.\n"
+            f"To let the leader go on, run:\n{retry.adding()}"
+        )
+
+    def interrupted(self, retry: Retry, hold: str, *, force: bool) -> str:
+        """Return the last words of a command that has watched the leader. ``hold`` is the command line for a hold."""
+        if force:
+            again = f"But -force is not stored, so the leader waits for the blockers. To force again, run:\n{retry.adding('-force')}"
+        else:
+            again = f"To watch it again, run:\n{retry.adding()}"
+        return f"The revocation continues on the servers.\n{again}\nTo put it on hold, run:\n  {hold}"
+
+    def _details(self, report: RevocationStatus, retry: Retry) -> list[str]:
+        if report["RootIDs"]:
+            return [*self._holders(report, BEHIND), *self._next_steps(report, retry)]
+        found = self._holders(report, "Holder that is cut off")
+        if _has_cut_off(report):
+            found.append(_CUT_OFF)
+        return without_repeats(found + left_out(report.get("Skipped"), report.get("CutOff"), report.get("Unverified")))
+
+    def _reminders(self, report: RevocationStatus) -> Iterator[str]:
+        notes = warnings_of(report)
+        postponed = [note for note in notes if note.code in self.last_warnings]
+        for note in postponed:
+            if note.code is not NoteCode.ROOTS_READ_AT_START or _may_have_old_roots(report):
+                yield warning(self.warning(note))
+        if report.get("Unchecked") and not report["RootIDs"] and "Unverified" not in report:
+            yield warning(_RESTART.format(counted(report["Unchecked"], "holder")))
+        if len(notes) > len(postponed):
+            yield "The earlier warnings above apply, too."
+
+    def _headline(self, report: RevocationStatus) -> str:
+        if report["RootIDs"] and is_withdrawn(report):
+            return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
+        if report["RootIDs"]:
+            return "Not finished: services still accept the stolen leaves."
+        return _REPEATED.format(self._success(report)) if report.get("IsRepetition") else self._success(report)
+
+    def _success(self, report: RevocationStatus) -> str:
+        if report["ValidUntil"]:
+            return f"Revoked: {self._stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
+        if _has_cut_off(report):
+            return f"Revoked: {self._stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
+        if report["HoldersBehind"]:
+            return f"Revoked: {self._stolen(report)}. But the skipped holders may accept the stolen leaves until they return."
+        when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
+        return f"Revoked: {self._stolen(report)}. Services refuse the stolen leaves{when}."
+
+    def _next_steps(self, report: RevocationStatus, retry: Retry) -> list[str]:
+        if report.get("OnHold"):
+            return [f"The revocation is on hold. To let the leader go on, run:\n{retry.adding()}"]
+        files = report.get("Undelivered", ())
+        again = retry.adding(*(f"-delivered={name}" for name in files))
+        if not report.get("Finishes"):
+            return [self._manual_steps(report, again, retry)]
+        found = [f"The last step has failed: {translated(report['Fault'])}"] if report["Fault"] else []
+        if files:
+            found.append(f"When these partners have the new file, run:\n{again}")
+        else:
+            found.append(f"After the repair, the leader goes on by itself. To watch it, run:\n{again}")
+        # By now, a holder that merely takes too long blocks, too.
+        return found + ways_past({**report["Blockers"], "Total": awaited_count(report) - len(files)}, retry)
+
+    def _manual_steps(self, report: RevocationStatus, again: str, retry: Retry) -> str:
+        lines = ["Repair these holders (caserver help host-problem). Then run:", again] if report["Behind"] else []
+        if any(holder.get("HostID") for holder in report["Behind"]):
+            lines += [
+                "If one of these hosts is lost or stolen, revoke it, too:",
+                f"  {command_name('revoke')} -host=NAME",
+            ]
+        lines += self._advice_for_fetched_leaves(report)
+        if report["Unknown"]:
+            lines.append(f"Check that your services have new leaves, as with `{command_name('doctor')} -tls`.")
+        return "\n".join(
+            [*lines, "To cut off those that are left, until they have new leaves, run:", retry.adding("-force")]
+        )
+
+    def _advice_for_fetched_leaves(self, report: RevocationStatus) -> list[str]:
+        if any(holder.get("Reason") == "NoNewLeaf" for holder in report["Behind"]):
+            return ["If you fetched one of these leaves with `caserver cert` or `sign`, repeat that command first."]
         return []
-    found = [_UNCHECKED.format(report["Unchecked"])] if report.get("Unchecked") else []
-    return found + (["The warnings above say what is left to do."] if report["Warnings"] else [])
+
+    def _stolen(self, report: RevocationStatus) -> str:
+        return ", ".join(map(_without_id, stolen_of(report)))
+
+    def _holders(self, report: RevocationStatus, title: str) -> list[str]:
+        """Name the holders that are behind, and were not skipped."""
+        vanished = report["Blockers"]["Vanished"] if "Blockers" in report else 0
+        behind = [holder for holder in report["Behind"] if not holder.get("IsSkipped")]
+        found = self.holders.listed(behind, awaited_count(report), title, vanished=vanished)
+        found += unknown_holders(report["Unknown"], "the old roots")
+        return found + _pods(report)
+
+    def _warnings(self, report: RevocationStatus) -> list[str]:
+        lines = [f"  {self.warning(note)}" for note in warnings_of(report)]
+        return ["\n".join(["Warnings:", *lines])] if lines else []
 
 
-def _last_warnings(report: Report, postponed: list[str]) -> list[str]:
-    """Mention programs that read roots only at their start once, and not at all if each program has dropped the old roots."""
+def _without_id(stolen: Note) -> str:
+    """Name a host by its name alone; the first step has shown its ID."""
+    return f"{stolen.value('kind')} {stolen.value('name')}" if stolen.value("name") else stolen
+
+
+def _colour(report: RevocationStatus) -> Colour:
     if report["RootIDs"]:
-        return postponed
-    others = [text for text in postponed if not text.startswith(AT_START)]
+        return Colour.BAD
+    if report["Behind"] or report["Unknown"] or report["ValidUntil"] or report.get("IsRepetition"):
+        return Colour.WARNING
+    return Colour.GOOD
+
+
+def _may_have_old_roots(report: RevocationStatus) -> bool:
+    """Return whether a program that reads roots only at its start may have gone unnoticed."""
+    if report["RootIDs"]:
+        return True
     if "Unverified" in report:
-        return postponed if report["Unverified"]["Total"] else others
-    if unchecked := report.get("Unchecked"):
-        return [*postponed, _RESTART.format(counted(unchecked, "holder"))]
-    return others if _are_all_verified(report) else postponed
+        return bool(report["Unverified"]["Total"])
+    return not _are_all_verified(report)
 
 
-def _headline(report: Report) -> str:
-    if report["RootIDs"] and is_withdrawn(report):
-        return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
-    if report["RootIDs"]:
-        return "Not finished: services still accept the stolen leaves."
-    return _REPEATED.format(_success(report)) if report.get("IsRepetition") else _success(report)
-
-
-def _success(report: Report) -> str:
-    if report["ValidUntil"]:
-        return f"Revoked: {_stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
-    if _has_cut_off(report):
-        return f"Revoked: {_stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
-    if report["HoldersBehind"]:
-        return f"Revoked: {_stolen(report)}. But the skipped holders may accept the stolen leaves until they return."
-    when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
-    return f"Revoked: {_stolen(report)}. Services refuse the stolen leaves{when}."
-
-
-def _are_all_verified(report: Report) -> bool:
-    if any(report[group]["Total"] for group in ("Unverified", "Skipped", "CutOff") if group in report):
+def _are_all_verified(report: RevocationStatus) -> bool:
+    groups = report.get("Unverified"), report.get("Skipped"), report.get("CutOff")
+    if any(group["Total"] for group in groups if group) or report["HoldersBehind"] or report["Unknown"]:
         return False
-    return bool(report.get("Confirmed")) and not any(report.get(kind) for kind in _UNCONFIRMED)
+    return bool(report.get("Confirmed")) and not (
+        report.get("Unchecked") or report.get("Written") or report.get("Unable")
+    )
 
 
-def _has_cut_off(report: Report) -> bool:
+def _has_cut_off(report: RevocationStatus) -> bool:
     return bool(awaited_count(report) or report["Unknown"])
 
 
-def _next_steps(report: Report, retry: Retry) -> list[str]:
-    if report.get("OnHold"):
-        return [f"The revocation is on hold. To let the leader go on, run:\n{retry.adding()}"]
-    files = report.get("Undelivered", ())
-    again = retry.adding(*(f"-delivered={name}" for name in files))
-    if not report.get("Finishes"):
-        return [_manual_steps(report, again, retry)]
-    found = [f"The last step has failed: {report['Fault']}"] if report["Fault"] else []
-    if files:
-        found.append(f"When these partners have the new file, run:\n{again}")
-    else:
-        found.append(f"After the repair, the leader goes on by itself. To watch it, run:\n{again}")
-    # By now, a holder that merely takes too long blocks, too.
-    return found + ways_past({**report["Blockers"], "Total": awaited_count(report) - len(files)}, retry)
-
-
-def _manual_steps(report: Report, again: str, retry: Retry) -> str:
-    lines = ["Repair these holders (caserver help host-problem). Then run:", again] if report["Behind"] else []
-    if any(each.get("HostID") for each in report["Behind"]):
-        lines += ["If one of these hosts is lost or stolen, revoke it, too:", "  caserver connect ca revoke -host=NAME"]
-    if not is_released() and any(each.get("Reason") == "NoNewLeaf" for each in report["Behind"]):
-        lines.append("If you fetched one of these leaves with `caserver cert` or `sign`, repeat that command first.")
-    if report["Unknown"]:
-        lines.append("Check that your services have new leaves, as with `caserver connect ca doctor -tls`.")
-    return "\n".join(
-        [*lines, "To cut off those that are left, until they have new leaves, run:", retry.adding("-force")]
-    )
-
-
-def _stolen(report: Report) -> str:
-    text = ", ".join(report["Stolen"])
-    return text if is_released() else re.sub(r" \([0-9a-f-]{36}\)", "", text)  # the first step has shown the ID
-
-
-def _holders(report: Report, title: str) -> list[str]:
-    """Name the holders that are behind, and were not skipped."""
-    behind = [holder for holder in report["Behind"] if not holder.get("IsSkipped")]
-    found = listed(behind, awaited_count(report), title, vanished=report.get("Blockers", {}).get("Vanished", 0))
-    found += [f"It is unknown who else needs the old roots: {report['Unknown']}."] if report["Unknown"] else []
-    return found + _pods(report)
-
-
-def _pods(report: Report) -> list[str]:
-    return ["\n".join(report["PodAdvice"])] if report.get("PodAdvice") else []
-
-
-def _warnings(report: Report) -> list[str]:
-    lines = [f"  {with_sessions(text)}" for text in report["Warnings"]]
-    return ["\n".join(["Warnings:", *lines])] if lines else []
+def _pods(report: RevocationStatus) -> list[str]:
+    return ["\n".join(map(translated, report["PodAdvice"]))] if report.get("PodAdvice") else []

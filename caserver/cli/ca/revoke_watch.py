@@ -6,21 +6,25 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
-from math import ceil
+from typing import TYPE_CHECKING
 
-from caserver.cli.ca.blockers import Retry
-from caserver.cli.ca.holders import Report, Send, Wait, awaited_count, persistently, status_of
-from caserver.cli.ca.revoke_narrator import GOALS, UNFINISHED, Narrator, is_withdrawn
+from caserver.cli.ca.command_lines import CONTINUE
+from caserver.cli.ca.holder_wait import Wait
+from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
+from caserver.cli.ca.revoke_calls import UNFINISHED, Send
+from caserver.cli.ca.revoke_narrator import Narrator
+from caserver.cli.ca.revoke_notes import removal
+from caserver.cli.ca.revoke_request import finishing
+from caserver.cli.calls.retries import persistently, status_of
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import escaped, warning
+from caserver.cli.printers.references import translated
+
+if TYPE_CHECKING:
+    from caserver.common.answers.revocation import RevocationStatus
 
 _FORCED = {"force": "true", "step": "withdraw"}  # the leader takes whichever step force allows now
-_GOES_ON = "The next leader continues the revocation; to watch it, run: caserver connect ca revoke -continue"
-
-
-def finishing(query: Mapping[str, str], settle: float | None) -> dict[str, str]:
-    """Return the request that lets the leader take all steps."""
-    return {**query, "finish": "true"} | ({} if settle is None else {"settle": f"{ceil(settle)}s"})
+_GOES_ON = f"The next leader continues the revocation; to watch it, run: {CONTINUE}"
 
 
 class Watch:
@@ -29,30 +33,27 @@ class Watch:
     def __init__(
         self,
         send: Send,
-        read: Callable[[], Report],
+        read: Callable[[], RevocationStatus],
         pause: Callable[[float], None],
-        tell: Callable[[str], None],
+        narrator: Narrator,
         *,
         force: bool,
         settle: float | None,
-        retry: Retry | None = None,
     ) -> None:
-        """``send`` makes one write, ``read`` gets the revocation, ``pause`` waits for seconds, and ``tell`` prints a line.
+        """``send`` makes one write, ``read`` gets the revocation, and ``pause`` waits for seconds.
 
         All attempts of the write with ``finish`` need one idempotency key, because a new request skips holders anew.
         """
         self._send = send
         self._read = read
         self._pause = pause
-        self._tell = tell
         self._force = force
         self._settle = settle
-        self._narrator = Narrator(tell, retry or Retry(may_skip=True), force=force)
+        self._narrator = narrator
         self._unknown = ""  # holders that force has passed; after the withdrawal, the servers know nothing of them
-        self.postponed = self._narrator.postponed
         self.has_begun = False  # the leader has accepted the revocation
 
-    def finish(self, query: Mapping[str, str]) -> Report:
+    def finish(self, query: Mapping[str, str]) -> RevocationStatus:
         """Return the last report, with the warnings of all. It has ``RootIDs`` if the revocation is unfinished."""
         begin = partial(self._send, finishing(query, self._settle))
         report = persistently(begin, self._pause, UNFINISHED, is_first=True)
@@ -61,19 +62,19 @@ class Watch:
         wait = self._wait_for(report)
         while _goes_on(report) and (self._force or not (wait.has_stalled or _needs_only_files(report))):
             self._narrator.advise(report)
-            wait.pause(report, report["Behind"], GOALS[report["Step"]])
+            wait.pause(Progress.of_revocation(report))
             before = report
             report = persistently(self._look, self._pause, _GOES_ON)
             self._note(before, report)
             if _stage(report) == _stage(before):
-                wait.note(report, is_patient=True)
+                wait.note(Progress.of_revocation(report), is_patient=True)
             else:
                 wait = self._wait_for(report)
         if _goes_on(report):
             report = self._give_up(report)
         return self._narrator.result({**report, "Unknown": report["Unknown"] or self._unknown})
 
-    def _give_up(self, report: Report) -> Report:
+    def _give_up(self, report: RevocationStatus) -> RevocationStatus:
         """Tell the leader that the command ends, and may be repeated. Return the last report."""
         if report["Undelivered"] and is_withdrawn(report):
             # The operator is about to see the request for a new file, so the next -delivered is no repetition.
@@ -85,7 +86,7 @@ class Watch:
                 return last
         return report
 
-    def _look(self) -> Report:
+    def _look(self) -> RevocationStatus:
         if not self._force:
             return self._read()
         try:
@@ -95,29 +96,30 @@ class Watch:
                 return report
             raise
 
-    def _wait_for(self, report: Report) -> Wait:
-        return Wait(report, self._pause, self._tell, self._narrator.told)
+    def _wait_for(self, report: RevocationStatus) -> Wait:
+        return Wait(Progress.of_revocation(report), self._pause, self._narrator.waits)
 
-    def _note(self, before: Report, report: Report) -> None:
+    def _note(self, before: RevocationStatus, report: RevocationStatus) -> None:
         if not is_withdrawn(before) and is_withdrawn(report):
-            self._narrator.steps(f"Remove the root {root} from the trust bundle." for root in before["RootIDs"])
+            self._narrator.steps(map(removal, before["RootIDs"]))
             if self._force:
                 self._unknown = report["Unknown"] or before["Unknown"]
         if report.get("Fault") and report["Fault"] != before["Fault"]:
-            self._tell(warning(f"a step has failed, and the leader tries it again: {escaped(report['Fault'])}"))
+            fault = translated(escaped(report["Fault"]))
+            self._narrator.tell(warning(f"a step has failed, and the leader tries it again: {fault}"))
         self._narrator.note(report)
 
 
-def _goes_on(report: Report) -> bool:
+def _goes_on(report: RevocationStatus) -> bool:
     return bool(report["RootIDs"] and report["Finishes"] and not report["OnHold"])
 
 
-def _stage(report: Report) -> object:
+def _stage(report: RevocationStatus) -> object:
     """Return a value that changes when the holders get a new task, or new time after an election."""
     return report["RootIDs"] and (report["RootIDs"], report["Step"], bool(report["Blockers"]["Unsure"]))
 
 
-def _needs_only_files(report: Report) -> bool:
+def _needs_only_files(report: RevocationStatus) -> bool:
     """Return whether only the operator can go on, with a further command."""
     files = len(report["Undelivered"])
     return bool(files) and awaited_count(report) <= files and not (report["Waits"] or report["Unknown"])

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.checkup import label
-from caserver.cli.ca.holders import awaited
+from caserver.cli.ca.holder_narrator import awaited
 from caserver.cli.ca.next_step import next_step
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.printers.colour import Colour, padded, paint

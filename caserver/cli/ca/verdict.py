@@ -6,9 +6,9 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.ca.holders import status_of
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.flags import CommandFailed
 from caserver.health.facts import Gap
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from http import HTTPStatus
 
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.ca.holders import status_of
 from caserver.cli.calls.api import API, BodyT, CallFailed
 from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Phrase
 from caserver.client import Answer, Client, ClientError
 from caserver.client.refusals import is_unknown_token

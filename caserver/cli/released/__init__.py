@@ -7,4 +7,7 @@ phrases   the released wording of each action and usage error
 acl       times and deletions below `acl`; its commands are in auth_methods, bootstrap, hosts, policies and tokens
 raft      `operator raft`
 https_ca  `operator keyring https-ca`
+change    rotate, set-config and the other changes of the CA
+revoke    revoke
+holders   tables, counts and progress of holders
 """

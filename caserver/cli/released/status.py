@@ -10,7 +10,6 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
-from caserver.cli.ca.holders import listed
 from caserver.cli.ca.notices import optional, problems_of_leader
 from caserver.cli.ca.status import STATUS
 from caserver.cli.ca.status_watch import READ_STATUS, follow, status_line, timed
@@ -29,6 +28,7 @@ from caserver.cli.printers.output import (
     warn,
 )
 from caserver.cli.printers.streams import write
+from caserver.cli.released.holders import FrozenHolderPrinter
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.health.holders import revocation_facts
 
@@ -119,7 +119,9 @@ def status_text(document: CAStatus, now: datetime | None, revocation: Revocation
 def problems_text(document: CAStatus | LiveLeaves, now: datetime | None, total_at_risk: int = 0) -> str:
     """Name the holders that fail or would break. A server of a former release names none."""
     problems = document.get("Problems", ())
-    parts = listed([each for each in problems if each["IsFailing"]], document.get("Failing", 0), "Holder that fails")
+    parts = FrozenHolderPrinter().listed(
+        [each for each in problems if each["IsFailing"]], document.get("Failing", 0), "Holder that fails"
+    )
     at_risk = [each for each in problems if each["IsAtRisk"]]
     lines = [
         f"At risk: {each['Service']} on {each['Holder']} ({_details(each)}): {each['Risk']} ({_breaks(each, now)})"

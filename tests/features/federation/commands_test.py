@@ -5,7 +5,7 @@ import json
 import jwt
 import pytest
 
-from caserver.cli.ca.change import patiently
+from caserver.cli.calls.retries import patiently
 from caserver.client import UnexpectedResponse
 from tests.testkit.api.partners import ROUND_TRIP
 from tests.testkit.cli import at_leader, with_partners

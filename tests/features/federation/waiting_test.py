@@ -4,13 +4,12 @@ import sys
 
 import pytest
 
-from caserver.cli.ca.follow import follow
 from caserver.cli.printers import progress
 from tests.testkit.api.holder_reports import add_file_partner
 from tests.testkit.api.partners import ROUND_TRIP
 from tests.testkit.api.revoking import read
 from tests.testkit.cli import at_leader, with_partners
-from tests.testkit.cli.at_leader import short_names
+from tests.testkit.cli.narration import PLAIN, follow
 
 net, world, run = with_partners.net, with_partners.world, at_leader.run
 
@@ -35,8 +34,7 @@ async def test_a_rotation_names_the_partner_that_it_waits_for_and_that_cannot_re
     assert "waiting for 1 holder and the partner eu.example" in " ".join((await run("status", None)).split())
     net.cut.clear()
 
-    with short_names():
-        await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause))
+    await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause, printer=PLAIN))
 
     assert "1 verified, 1 unable to report (partner eu.example).\n" in us.told[-1]
     assert "Ask the operator of each partner" in us.told[-1]
@@ -47,8 +45,8 @@ async def test_a_revocation_names_the_partner_in_each_wait(net, us, capsys):
     await us.agent("web-1")
     await us.agent("web-2")
 
-    with short_names(), progress.shown_on(sys.stdout):
-        await us.revoke({"host": "web-1"})
+    with progress.shown_on(sys.stdout):
+        await us.revoke({"host": "web-1"}, printer=PLAIN)
 
     waits = capsys.readouterr().out
     assert "Waiting for 1 holder to get the new trust bundle" not in waits
@@ -60,8 +58,7 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
     await add_file_partner(us)
     await us.agent("web-1")
 
-    with short_names():
-        await us.revoke({"service": "web"})
+    await us.revoke({"service": "web"}, printer=PLAIN)
 
     assert [
         each for each in us.told if each.startswith("Waiting for partner eu.example: it has our bundle as a file; give")
@@ -94,8 +91,8 @@ async def test_a_rotation_does_not_say_that_a_partner_gets_leaves(net, us, capsy
     net.cut.add("us.test")
     await us.do("rotate")
 
-    with short_names(), progress.shown_on(sys.stdout):
-        await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause))
+    with progress.shown_on(sys.stdout):
+        await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause, printer=PLAIN))
 
     assert "Waiting for the partner eu.example to get the new root" in capsys.readouterr().out
     assert "check that its servers run" in us.told[-1]

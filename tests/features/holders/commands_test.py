@@ -5,7 +5,7 @@ import json
 import pytest
 import pytest_asyncio
 
-from caserver.cli.ca.follow import follow, is_done
+from caserver.cli.ca.follow import is_done
 from caserver.pki.host_proof import make_proof
 from tests.testkit.api import machines
 from tests.testkit.api.acl_world import put
@@ -13,6 +13,7 @@ from tests.testkit.api.led_fleet import led_fleet
 from tests.testkit.api.revoking import REPORT, Agent, new_key, read
 from tests.testkit.cli import at_leader
 from tests.testkit.cli.at_leader import watch
+from tests.testkit.cli.narration import follow
 
 run = at_leader.run
 VANISHED = "2 holders on vanished machines"

@@ -3,14 +3,14 @@
 import pytest
 import pytest_asyncio
 
-from caserver.cli.ca.blockers import Retry
-from caserver.cli.ca.revoke_texts import plan_text
+from caserver.cli.ca.command_lines import Retry
 from caserver.health.holders import names_of
 from tests.testkit.api import checked_fleet
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.holder_restarts import restart
 from tests.testkit.api.led_fleet import names
 from tests.testkit.api.revoking import REPORT, Agent, Holder, read
+from tests.testkit.cli.narration import FROZEN
 
 fleet = checked_fleet.fleet
 
@@ -148,7 +148,7 @@ async def test_the_plan_and_doctor_name_the_failure_of_a_holder_that_is_away(fle
 
     plan = await fleet.finish("plan", "skip-away", host="shop-1")
 
-    assert "after CommandFailed: -skip-away does not skip it" in plan_text(plan, Retry(), force=False)
+    assert "after CommandFailed: -skip-away does not skip it" in FROZEN.plan(plan, Retry(), force=False)
     assert names_of(plan["Blockers"]) == "web on host web-1 (Away, after CommandFailed)"
 
 

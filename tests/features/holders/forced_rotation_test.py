@@ -5,7 +5,6 @@ import json
 import pytest
 from cryptography import x509
 
-from caserver.cli.ca.follow import follow
 from caserver.common.text import pem
 from tests.testkit.api.acl_world import MASTER
 from tests.testkit.api.fleet_changes import restore, save
@@ -14,7 +13,7 @@ from tests.testkit.api.revoking import Agent
 from tests.testkit.builders.company import Company
 from tests.testkit.cli import at_fleet
 from tests.testkit.cli.at_fleet import DAY, SETTLED
-from tests.testkit.cli.at_leader import short_names
+from tests.testkit.cli.narration import PLAIN, follow
 
 fleet, run = at_fleet.fleet, at_fleet.run
 FORCE = "rotate -force-without-cross-signing"
@@ -54,8 +53,9 @@ async def test_the_chains_never_pass_because_the_program_of_a_deleted_host_may_s
 async def test_a_finished_rotation_says_that_a_program_may_not_have_loaded_its_files(fleet):
     await fleet.agent("db-1", "db", confirms=False)
 
-    with short_names():
-        await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
+    await fleet.in_thread(
+        lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause, printer=PLAIN)
+    )
 
     assert "may still use its old files" in fleet.told[-1]
 
@@ -65,8 +65,9 @@ async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(
     await run(FORCE)
     await fleet.pass_time(SETTLED)
 
-    with short_names():
-        await fleet.in_thread(lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause))
+    await fleet.in_thread(
+        lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause, printer=PLAIN)
+    )
 
     assert "Finished: no holder is known to be behind." in fleet.told[-1]
 

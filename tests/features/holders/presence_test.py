@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from caserver.cli.ca.blockers import Retry
-from caserver.cli.ca.revoke_texts import plan_text
+from caserver.cli.ca.command_lines import Retry
 from caserver.health.holders import check_holders
 from caserver.pki.host_proof import make_proof
 from caserver.server.holders.attendance import LINGER
@@ -16,6 +15,7 @@ from tests.testkit.api.hosts import join, made, proof
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
 from tests.testkit.api.revoking import REPORT, new_key, read
 from tests.testkit.api.world import waiting
+from tests.testkit.cli.narration import FROZEN
 from tests.testkit.rigs.receipts import record_leaves
 
 fleet = checked_fleet.fleet
@@ -318,7 +318,7 @@ async def test_only_a_running_agent_removes_a_service_and_only_until_its_next_re
         web.report(),
     ):
         await change
-        seen.append("host web-1" in plan_text(await fleet.finish("plan", host="shop-1"), Retry(), force=False))
+        seen.append("host web-1" in FROZEN.plan(await fleet.finish("plan", host="shop-1"), Retry(), force=False))
 
     assert seen == [False, True, False]
 

@@ -3,7 +3,7 @@
 import pytest
 import pytest_asyncio
 
-from caserver.cli.ca.follow import follow, is_done
+from caserver.cli.ca.follow import is_done
 from caserver.pki.effect_report import HEADER, SERVICES_MAX, Obstacle
 from caserver.server.authority.rotation.revocation_progress import unseen_holders
 from caserver.server.holders.census import Census
@@ -16,6 +16,7 @@ from tests.testkit.api.fleet_changes import HEADERS, count, restore, save
 from tests.testkit.api.holder_reports import OTHER_ID, add_file_partner, is_withdrawn, named, servers, timed, when
 from tests.testkit.api.hosts import join, made, proof
 from tests.testkit.api.revoking import REPORT, Agent, fleet_of, new_key, read
+from tests.testkit.cli.narration import follow
 from tests.testkit.rigs.receipts import record_leaves
 
 ROOTS = "/v1/connect/ca/roots"

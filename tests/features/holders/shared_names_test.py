@@ -5,7 +5,7 @@ from datetime import datetime
 import pytest
 import pytest_asyncio
 
-from caserver.cli.ca.follow import follow, is_done
+from caserver.cli.ca.follow import is_done
 from caserver.pki.effect_report import lasting_name
 from caserver.server.holders.report_table import REPORTERS_MAX
 from tests.testkit.api.acl_world import put
@@ -19,6 +19,7 @@ from tests.testkit.api.holder_reports import (
     when,
 )
 from tests.testkit.api.revoking import Agent, fleet_of, read
+from tests.testkit.cli.narration import follow
 
 pytestmark = pytest.mark.slow
 

@@ -7,10 +7,10 @@ from contextlib import redirect_stdout
 import pytest
 
 from caserver.cli import main
-from caserver.cli.ca.holders import OUTAGE_MAX
-from caserver.cli.ca.revoke import Run
+from caserver.cli.calls.retries import OUTAGE_MAX
 from caserver.cli.frame.flags import CommandFailed
 from tests.testkit.cli import older_revocations
+from tests.testkit.cli.narration import stepping
 from tests.testkit.cli.older_revocations import DONE, failure, queries
 
 server = older_revocations.server
@@ -34,7 +34,7 @@ def run(answers, asked):
             raise answer
         return answer
 
-    return Run(send, lambda _: None, lambda _: None, force=False, settle=0).finish({"host": "web-1"})
+    return stepping(send, lambda _: None, lambda _: None, force=False, settle=0).finish({"host": "web-1"})
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_unverified_programs_also_get_the_settle_time_after_the_withdrawal(end, 
     answers = iter([READY | {"Step": "withdraw"}, DONE | end])
     pauses = []
 
-    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=3).finish({})
+    stepping(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=3).finish({})
 
     assert pauses == last
 
@@ -159,7 +159,7 @@ def test_a_large_fleet_is_counted_less_often_and_the_end_of_its_window_is_not_mi
     waiting = [READY | {"MayWithdraw": False, "HoldersBehind": n, "ReissueSeconds": s} for n, s in left]
     answers, pauses = iter([*waiting, READY, READY, DONE]), []
 
-    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
+    stepping(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
 
     assert pauses == [10, 8, 2, 5, 1, 1]
 
@@ -168,7 +168,7 @@ def test_a_step_that_needs_no_leaves_is_watched_more_closely():
     waiting = READY | {"MayWithdraw": False, "HoldersBehind": 8000, "Step": "shorten"}
     answers, pauses = iter([waiting, READY, READY, DONE]), []
 
-    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
+    stepping(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
 
     assert pauses == [2]
 
@@ -178,7 +178,7 @@ def test_the_last_holder_of_a_large_fleet_does_not_cause_a_count_after_each_coun
     counts = {"Confirmed": confirmed, "Written": 0, "Unable": 0, "Moving": 1, "HoldersBehind": 1}
     answers, pauses = iter([READY | counts | {"MayWithdraw": False}, READY, READY, DONE]), []
 
-    Run(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
+    stepping(lambda _: next(answers), pauses.append, lambda _: None, force=False, settle=0).finish({})
 
     assert pauses == [pause]
 
@@ -187,7 +187,7 @@ def test_the_progress_counts_holders_and_seconds():
     waiting = READY | BEHIND | {"MayWithdraw": False, "ReissueSeconds": 12}
     answers, lines = iter([waiting, waiting, READY, READY, DONE]), []
 
-    Run(lambda _: next(answers), lambda _: None, lines.append, force=False, settle=0).finish({})
+    stepping(lambda _: next(answers), lambda _: None, lines.append, force=False, settle=0).finish({})
 
     assert lines == ["Waiting for new leaves; holders behind: 3; others are unknown; running holders move within 12 s."]
 
@@ -200,7 +200,7 @@ def test_a_revocation_that_began_during_a_long_wait_gets_its_own_waits():
         asked.append(query.get("step"))
         return next(answers)
 
-    Run(send, lambda _: None, lambda _: None, force=False, settle=60).finish({})
+    stepping(send, lambda _: None, lambda _: None, force=False, settle=60).finish({})
 
     assert asked == [None, None, "shorten", None, None, "shorten", None, "withdraw"]
 
@@ -224,7 +224,7 @@ def test_each_workload_is_named_once_also_if_it_appears_later():
     ]
     told = []
 
-    Run(lambda _: answers.pop(0), lambda _: None, told.append, force=False, settle=0).finish({})
+    stepping(lambda _: answers.pop(0), lambda _: None, told.append, force=False, settle=0).finish({})
 
     assert [line.strip() for each in told for line in each.splitlines() if "kubectl" in line] == [
         *(f"{shop} deployment/web", f"{canary} deployment/api"),
@@ -265,7 +265,7 @@ def test_force_after_the_window_still_waits_for_holders_that_keep_moving(settle)
             return DONE
         return READY | {"HoldersBehind": behind, "MayWithdraw": not behind or "force" in query}
 
-    Run(send, pauses.append, lambda _: None, force=True, settle=settle).finish({})
+    stepping(send, pauses.append, lambda _: None, force=True, settle=settle).finish({})
 
     assert cut_off == [0]
 
@@ -276,7 +276,7 @@ def test_force_gives_unknown_holders_their_time_because_nobody_sees_them_move():
     def send(query):
         return DONE if query.get("step") == "withdraw" else READY | {"Unknown": "lost", "MayWithdraw": "force" in query}
 
-    Run(send, pauses.append, lambda _: None, force=True, settle=0).finish({})
+    stepping(send, pauses.append, lambda _: None, force=True, settle=0).finish({})
 
     assert sum(pauses) == 45
 
@@ -290,7 +290,7 @@ def test_holders_that_move_within_the_window_cause_only_one_wait(hosts, window):
         moving = {"HoldersBehind": hosts * left // window, "ReissueSeconds": left, "MayWithdraw": not left}
         return DONE if query.get("step") == "withdraw" else READY | moving
 
-    Run(send, pauses.append, lambda _: None, force=False, settle=7).finish({})
+    stepping(send, pauses.append, lambda _: None, force=False, settle=7).finish({})
 
     assert sum(pauses) == window + 7
 

@@ -4,8 +4,7 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from caserver.cli.ca.blockers import Retry
-from caserver.cli.ca.revoke_texts import result_text
+from caserver.cli.ca.command_lines import Retry
 from caserver.common.environment import epoch_seconds
 from caserver.server.authority.rotation.repetitions import EXPECTED_FOR, is_repetition
 from caserver.server.state.stored.model import Stolen
@@ -14,6 +13,7 @@ from tests.testkit.api.fleet_changes import HEADERS, restore, save
 from tests.testkit.api.led_fleet import led_fleet
 from tests.testkit.api.revoking import REVOKE, read
 from tests.testkit.cli.at_leader import watch
+from tests.testkit.cli.narration import FROZEN
 
 SERVICE = {"service": "shop"}
 
@@ -45,7 +45,7 @@ async def test_only_the_first_repetition_gets_the_result(fleet, query):
     result = await watch(fleet, query)
 
     assert (result["RootIDs"], (await replacement.renew()).status) == ([], 200)
-    assert "This run has revoked nothing new" in result_text(result, [], Retry())
+    assert "This run has revoked nothing new" in FROZEN.result(result, Retry())
     assert (await fleet.finish(**query))["RootIDs"]
 
 
@@ -111,7 +111,7 @@ async def test_a_slow_repair_keeps_the_result_for_the_repetition(fleet):
 async def test_the_result_of_a_command_that_only_continues_says_so(fleet, query, is_ambiguous):
     await fleet.finish(**query)
 
-    text = result_text(await watch(fleet, query | {"skip-away": "true"}), [], Retry())
+    text = FROZEN.result(await watch(fleet, query | {"skip-away": "true"}), Retry())
 
     assert ("This run has revoked nothing new" in text) == is_ambiguous
     assert "the skipped holders may accept the stolen leaves" in text

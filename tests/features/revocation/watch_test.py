@@ -8,7 +8,7 @@ from contextlib import redirect_stdout
 import pytest
 
 from caserver.cli import main
-from caserver.cli.ca.holders import STALLED_AFTER
+from caserver.cli.ca.holder_wait import STALLED_AFTER
 from tests.testkit.cli import older_revocations
 from tests.testkit.cli.led_revocations import DONE, OPEN, Watched, blocked_by, group
 from tests.testkit.cli.older_revocations import failure, queries

@@ -20,8 +20,6 @@ from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
-from caserver.cli.ca.revoke_steps import Run
-from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import ClientError, new_idempotency_key
 from caserver.common.holder_times import SETTLE
@@ -32,6 +30,7 @@ from caserver.server.state.stored.commands import EndRevocation
 from tests.sim.mesh.liars import SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
+from tests.testkit.cli.narration import stepping, watching
 
 if TYPE_CHECKING:
     from tests.sim.mesh.host import Host
@@ -137,7 +136,7 @@ class Revocations:
                 world.programs.follow()
 
         send = world.parts.revoke(ask)
-        command = partial(Watch, send, partial(send, None)) if self.leader_finishes else partial(Run, send)
+        command = partial(watching, send, partial(send, None)) if self.leader_finishes else partial(stepping, send)
         try:
             self._is_patient = not force
             result = command(wait, self._told, force=force, settle=settle).finish(flags)

@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
-from caserver.cli.ca.revoke import Run
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client import UnexpectedResponse
 from caserver.common.environment import SystemEntropy
@@ -22,6 +21,7 @@ from caserver.server.state.views.links import offered
 from tests.testkit.api.acl_world import MASTER, get, guarded, put
 from tests.testkit.api.hosts import KEY, join, made, proof
 from tests.testkit.api.world import World
+from tests.testkit.cli.narration import FROZEN, stepping
 from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain
@@ -234,7 +234,7 @@ class Fleet:
         for action in self.each_second:
             await action()
 
-    async def revoke(self, query, *, force=False, settle=None):
+    async def revoke(self, query, *, force=False, settle=None, printer=FROZEN):
         """Run the command to its end, and return its last report."""
 
         def run(call, pause):
@@ -244,7 +244,7 @@ class Fleet:
                     raise CommandFailed(answer.text) from UnexpectedResponse(answer.status, answer.text)
                 return json.loads(answer.text)
 
-            return Run(send, pause, self.told.append, force=force, settle=settle).finish(query)
+            return stepping(send, pause, self.told.append, force=force, settle=settle, printer=printer).finish(query)
 
         return await self.in_thread(run)
 

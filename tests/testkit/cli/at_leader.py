@@ -8,10 +8,9 @@ import pytest
 import pytest_asyncio
 
 from caserver.cli import main
-from caserver.cli.ca.revoke_watch import Watch
-from caserver.cli.frame.style import styled
 from tests.testkit.api.acl_world import MASTER, guarded
 from tests.testkit.api.revoking import read
+from tests.testkit.cli.narration import watching
 
 
 def shell(*servers):
@@ -41,16 +40,12 @@ def run(world, capsys):
     return running
 
 
-def short_names():
-    return styled({}, uses_names=True, is_released=False)
-
-
 async def watch(fleet, query, *, force=False):
     def command(call, pause):
         def send(asked):
             return read(call(fleet.ask(asked)))
 
-        return Watch(send, lambda: call(fleet.status()), pause, fleet.told.append, force=force, settle=None).finish(
+        return watching(send, lambda: call(fleet.status()), pause, fleet.told.append, force=force, settle=None).finish(
             query
         )
 

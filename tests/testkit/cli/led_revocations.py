@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.cli.ca.revoke_watch import Watch
+from tests.testkit.cli.narration import watching
 from tests.testkit.cli.older_revocations import DONE as OLDER_DONE
 
 
@@ -30,7 +30,7 @@ class Watched:
         self.sent = []
         self.pauses = []
         told = []
-        watch = Watch(self._send, self._read, self.pauses.append, told.append, force=force, settle=None)
+        watch = watching(self._send, self._read, self.pauses.append, told.append, force=force, settle=None)
         self.report = watch.finish({"host": "a"})
         self.text = "\n".join(told)
 

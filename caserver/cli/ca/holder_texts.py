@@ -1,0 +1,157 @@
+"""Tables and counts of holders. Each answer must be escaped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from caserver.cli.ca.holder_narrator import WaitNarrator
+from caserver.cli.ca.holders import Rotation
+from caserver.cli.printers.colour import Colour, paint
+from caserver.cli.printers.output import table
+from caserver.cli.printers.references import command_name, translated
+from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
+
+if TYPE_CHECKING:
+    from caserver.common.answers.holders import HolderGroup, Holders, Straggler
+    from caserver.common.answers.revocation import RevocationStatus
+
+BEHIND = "Holder that is behind"
+_LEFT_OUT_MAX = 20  # rows of each table in a result; more would push its first line off the screen
+_FAILED_BEFORE = (
+    "-skip-away does not skip it, because its last report was a failure; the log of its agent has the error."
+)
+_VANISHED = "ephemeral machines are out of contact; if they no longer run: caserver holders dismiss -vanished"
+_ASK_PARTNERS = (
+    "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
+    f"have our present trust bundle. See: {command_name('partners')}"
+)
+_UNLOADED = (
+    "A program without a confirmed reload may still use its old files. Check it with: caserver doctor -tls=HOST:PORT"
+)
+
+
+class HolderPrinter:
+    """Describes holders for people."""
+
+    def narrator(self, tell: Callable[[str], None]) -> WaitNarrator:
+        """Return the narrator for the waits of one command."""
+        return WaitNarrator(tell)
+
+    def listed(self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0) -> list[str]:
+        """Return paragraphs with a table of holders, and the remedy for each reason.
+
+        Failing holders come first, and the ``vanished`` ones of ``total`` share one line.
+        """
+        others = [holder for holder in holders if not holder.get("IsVanished")]
+        vanished = max(vanished, len(holders) - len(others))
+        return _paragraphs(others, total, title, vanished, with_presence=self._shows_presence(holders))
+
+    def _shows_presence(self, holders: Sequence[Straggler]) -> bool:
+        return any(holder.get("Presence") for holder in holders)
+
+    def counts(self, report: Holders | RevocationStatus, skipped: int = 0) -> list[str]:
+        """Return a line with the holders that are not awaited; none if the server does not count them."""
+        if "Confirmed" not in report:
+            return []
+        verified = min(report.get("Verified", 0), report["Confirmed"])
+        kinds = {
+            "verified": verified,
+            "delivered but not verified" if "Verified" in report else "confirmed": report["Confirmed"] - verified,
+            "with new files but no confirmed reload": report["Written"],
+            f"unable to report{partners_among_unable(report)}": report["Unable"],
+            "skipped": skipped,
+            "gone": report.get("Gone", 0),
+        }
+        parts = [f"{number} {text}" for text, number in kinds.items() if number]
+        return [f"Holders of leaves: {', '.join(parts)}."] if parts else []
+
+    def rotation_summary(self, rotation: Rotation) -> str:
+        """Return the beginning of the result of -wait."""
+        report = rotation.answer
+        colour = Colour.GOOD if rotation.progress.is_complete else Colour.BAD
+        lines = [paint(self._headline(rotation), colour), *self.counts(report, rotation.progress.skipped)]
+        if report.get("UnablePartners"):
+            lines.append(_ASK_PARTNERS)
+        if report["Written"]:
+            lines.append(_UNLOADED)
+        return "\n".join(lines)
+
+    def _headline(self, rotation: Rotation) -> str:
+        if not rotation.progress.is_complete:
+            return "Not finished: the new root is active, but holders are behind."
+        if any(group["Total"] for group in (rotation.skipped, rotation.cut_off) if group):
+            return "Finished: only the holders below are known to be behind."
+        return self._nobody_behind(rotation.answer)
+
+    def _nobody_behind(self, report: Holders) -> str:
+        if report["Unable"] or report["Unattended"] or report.get("Gone") or unserved(report):
+            return "Finished: no holder is known to be behind."
+        return "Finished: all holders have the new root."
+
+
+def unknown_holders(reason: str, roots: str) -> list[str]:
+    """Return a paragraph that says why further holders may need ``roots``; none without a reason."""
+    return [f"It is unknown who else needs {roots}: {translated(reason)}."] if reason else []
+
+
+def left_out(
+    skipped: HolderGroup | None, cut_off: HolderGroup | None, unverified: HolderGroup | None = None
+) -> list[str]:
+    """Return paragraphs with the holders for which a finished change has no proof."""
+    found = []
+    is_cut = False
+    for title, group in (("was skipped", skipped), ("was cut off earlier", cut_off), ("is not verified", unverified)):
+        if group:
+            found += named({**group, "Named": group["Named"][:_LEFT_OUT_MAX]}, f"Holder that {title}")
+            is_cut |= len(group["Named"]) > _LEFT_OUT_MAX
+    return found + (["For longer lists, run: caserver holders"] if is_cut else [])
+
+
+def without_repeats(paragraphs: Sequence[str]) -> list[str]:
+    """Leave out each line that an earlier paragraph has, so that several tables share their remedies."""
+    seen = set[str]()
+    found = []
+    for paragraph in paragraphs:
+        lines = [line for line in paragraph.splitlines() if line not in seen]
+        seen.update(lines)
+        found += ["\n".join(lines)] if lines else []
+    return found
+
+
+def named(group: HolderGroup, title: str) -> list[str]:
+    """Like ``HolderPrinter.listed``, for a group of an answer."""
+    return _paragraphs(group["Named"], group["Total"], title, group["Vanished"], with_presence=True)
+
+
+def _paragraphs(
+    holders: Sequence[Straggler], total: int, title: str, vanished: int, *, with_presence: bool
+) -> list[str]:
+    if not (holders or vanished):
+        return []
+    holders = sorted(holders, key=lambda holder: not holder.get("IsFailing"))
+    remedies = {
+        holder["Reason"]: f"{holder['Problem']}; {holder['Remedy']}." for holder in holders if holder.get("Reason")
+    }
+    rows = [["Service", title, "Reason", "Presence" if with_presence else "Last contact"]]
+    for holder in holders:
+        contact = _presence(holder) if with_presence else holder.get("LastContact") or "unknown"
+        rows.append([holder["Service"], holder["Holder"], holder.get("Reason", ""), contact])
+        if with_presence and after_failure(holder):
+            remedies[f"after {holder['LastFailure']}"] = _FAILED_BEFORE
+    if vanished:
+        rows.append(["-", vanished_text(vanished), "Vanished", "away"])
+        remedies["Vanished"] = _VANISHED
+    text = table([row if remedies else row[:2] for row in rows]).rstrip()
+    if (more := total - vanished - len(holders)) > 0:
+        text += f"\nand {more} more"
+    return (
+        [text, "\n".join(f"{reason}: {translated(words)}" for reason, words in remedies.items())]
+        if remedies
+        else [text]
+    )
+
+
+def _presence(holder: Straggler) -> str:
+    text = f"away since {holder['AwaySince']}" if holder.get("AwaySince") else holder.get("Presence") or "-"
+    return text + after_failure(holder)

@@ -1,0 +1,55 @@
+"""Repeats a request during an outage, or when the leader asks for time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from http import HTTPStatus
+from itertools import count
+from typing import TypeVar
+
+from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.printers.output import complain, escaped
+from caserver.cli.printers.references import translated
+from caserver.client import UnexpectedResponse
+
+OUTAGE_MAX = 90  # attempts, a second apart
+
+_Answer = TypeVar("_Answer")
+
+
+def status_of(failure: CommandFailed) -> int:
+    """Return the HTTP status of a failed request; 0 if no server has answered."""
+    return failure.__cause__.status if isinstance(failure.__cause__, UnexpectedResponse) else 0
+
+
+def persistently(
+    send: Callable[[], _Answer], pause: Callable[[float], None], advice: str, *, is_first: bool = False
+) -> _Answer:
+    """Send a request until a leader answers it. ``is_first``: no server has answered yet, so the address may be wrong."""
+    for attempt in count(1):
+        try:
+            return send()
+        except CommandFailed as exc:
+            status = status_of(exc)
+            if is_first and attempt == 1 and not status:
+                raise CommandFailed(f"{exc.message}\nWhen a server answers, repeat the command") from exc
+            if 0 < status < HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise
+            if attempt == OUTAGE_MAX:
+                raise CommandFailed(f"{exc.message}\n{advice}") from exc
+            if attempt == 1:
+                complain(exc.message.partition("\n")[0] + "\nTrying again until a leader answers.")
+        pause(1)
+    raise AssertionError("unreachable: the last attempt returns or raises")
+
+
+def patiently(send: Callable[[], _Answer], pause: Callable[[float], None]) -> _Answer:
+    """Send a request, and once more if the leader asks for time."""
+    try:
+        return send()
+    except UnexpectedResponse as exc:
+        if exc.status != HTTPStatus.TOO_MANY_REQUESTS or not exc.retry_after:
+            raise
+        complain(f"Waiting {exc.retry_after:g} s: {translated(escaped(exc.text.strip()))}.")
+        pause(exc.retry_after)
+    return send()

@@ -1,0 +1,38 @@
+"""The waits of ``revoke`` and ``rotate -wait`` without a command line, by default with the released texts."""
+
+from caserver.cli.ca import follow as following
+from caserver.cli.ca.command_lines import Retry
+from caserver.cli.ca.revoke_narrator import Narrator
+from caserver.cli.ca.revoke_steps import Run
+from caserver.cli.ca.revoke_texts import RevocationPrinter
+from caserver.cli.ca.revoke_watch import Watch
+from caserver.cli.printers.colour import plain
+from caserver.cli.printers.printer import printing_with
+from caserver.cli.printers.references import resolved
+from caserver.cli.released.printer import FrozenPrinter
+from caserver.cli.released.revoke import FrozenRevocationPrinter
+
+PLAIN = RevocationPrinter()
+FROZEN = FrozenRevocationPrinter()
+
+
+def stepping(send, pause, tell, *, force, settle, printer=FROZEN):
+    narrator = Narrator(_as_printed(tell), printer, Retry(), force=force)
+    return Run(send, pause, narrator, force=force, settle=settle)
+
+
+def watching(send, read, pause, tell, *, force, settle, printer=FROZEN):
+    narrator = Narrator(_as_printed(tell), printer, Retry(may_skip=True), force=force)
+    return Watch(send, read, pause, narrator, force=force, settle=settle)
+
+
+def follow(read, tell, pause, *, skips_away=False, printer=FROZEN):
+    return following.follow(read, _as_printed(tell), pause, printer=printer.holders, skips_away=skips_away)
+
+
+def _as_printed(tell):
+    def without_marks(line):
+        with printing_with(FrozenPrinter({})):
+            tell(plain(resolved(line)))
+
+    return without_marks
