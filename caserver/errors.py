@@ -2,6 +2,7 @@
 
 Their texts are written for the caller and never hold a key, a token or a secret. ``api.status`` maps them to status
 codes. Between servers an error travels as ``kind`` and ``detail``; ``from_kind`` raises it again as the same class.
+Programs decide by the ``code`` of an error and its ``values``, never by its text.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ class ErrorCode(StrEnum):
     INVALID_CONFIG = "InvalidConfig", "The configuration is invalid."
     INVALID_ARCHIVE = "InvalidArchive", "This cluster cannot restore the file."
     WRONG_RESET_INDEX = "WrongResetIndex", "The file that allows another bootstrap has a wrong index.", "reset_index"
+    UNREADABLE_FRAME = "UnreadableFrame", "The request does not fit into a message between servers."
     TOO_LARGE = "TooLarge", "The request is too large."
     REQUEST_TIMEOUT = "RequestTimeout", "The request has arrived too slowly."
     MISDIRECTED = "Misdirected", "The host name does not belong to this server."
@@ -46,7 +48,7 @@ class ErrorCode(StrEnum):
     PERMISSION_DENIED = "PermissionDenied", "Access was refused for another reason."
     ACL_DISABLED = "ACLDisabled", "ACLs are disabled."
     CONNECT_DISABLED = "ConnectDisabled", "This cluster has no CA."
-    RATE_LIMITED = "RateLimited", "There are too many requests or connections."
+    RATE_LIMITED = "RateLimited", "There are too many requests."
     CONFLICT = "Conflict", "The present state does not allow the change."
     NO_LEADER = "NoLeader", "No leader was found in time."
     NOT_INITIALIZED = "NotInitialized", "The CA has no active root yet."
@@ -72,9 +74,18 @@ def known_code(name: str, values: Mapping[str, str]) -> ErrorCode | None:
 class CaserverError(Exception):
     """A failure that is reported to the caller; ``detail`` is the text."""
 
+    code = ErrorCode.OTHER
+
     def __init__(self, detail: str) -> None:
         super().__init__(detail)
         self.detail = detail
+        self.values: Mapping[str, str] = {}
+
+    def with_code(self, code: ErrorCode, /, **values: str) -> Self:
+        """Give this error a finer code than that of its class. The caller gets the values, so each must be in the text."""
+        self.code = code
+        self.values = values
+        return self
 
     @property
     def kind(self) -> str:
@@ -85,41 +96,61 @@ class CaserverError(Exception):
 class InvalidRequest(CaserverError):
     """The request is wrong; repeating it unchanged cannot help."""
 
+    code = ErrorCode.INVALID_REQUEST
+
 
 class InvalidQuery(InvalidRequest):
     """A query option or a header is invalid."""
+
+    code = ErrorCode.INVALID_QUERY
 
 
 class InvalidCSR(InvalidRequest):
     """The certificate signing request is malformed, has a wrong signature, or asks for another identity."""
 
+    code = ErrorCode.INVALID_CSR
+
 
 class InvalidConfig(InvalidRequest):
     """The configuration is invalid. ``detail`` has Consul's text, if there is one, then one line for each fault."""
+
+    code = ErrorCode.INVALID_CONFIG
 
 
 class InvalidArchive(InvalidRequest):
     """The file is not a snapshot that this cluster can restore; nothing was changed."""
 
+    code = ErrorCode.INVALID_ARCHIVE
+
 
 class TooLarge(InvalidRequest):
     """The request body is larger than the route allows."""
+
+    code = ErrorCode.TOO_LARGE
 
 
 class Misdirected(InvalidRequest):
     """A browser used a host name that does not belong to this server."""
 
+    code = ErrorCode.MISDIRECTED
+
 
 class PermissionDenied(CaserverError):
     """The caller's token does not allow the operation."""
+
+    code = ErrorCode.PERMISSION_DENIED
 
 
 class NotFound(CaserverError):
     """The requested object does not exist."""
 
+    code = ErrorCode.NOT_FOUND
+
 
 class RateLimited(CaserverError):
     """Too many certificate signing requests."""
+
+    code = ErrorCode.RATE_LIMITED
 
     def __init__(self, detail: str, retry_after: float = 1.0) -> None:
         super().__init__(detail)
@@ -129,6 +160,8 @@ class RateLimited(CaserverError):
 class Conflict(CaserverError):
     """Another change came first; nothing was changed."""
 
+    code = ErrorCode.CONFLICT
+
 
 class TrialEnded(Conflict):
     """The trial of a request has ended, and nothing was changed yet. The server of the client repeats the request."""
@@ -137,12 +170,16 @@ class TrialEnded(Conflict):
 class ConnectDisabled(CaserverError):
     """This cluster has no CA. The text is Consul's."""
 
+    code = ErrorCode.CONNECT_DISABLED
+
     def __init__(self, detail: str = "Connect must be enabled in order to use this endpoint") -> None:
         super().__init__(detail)
 
 
 class ACLDisabled(CaserverError):
     """ACLs are disabled. The text is Consul's."""
+
+    code = ErrorCode.ACL_DISABLED
 
     def __init__(self, detail: str = "ACL support disabled") -> None:
         super().__init__(detail)
@@ -151,9 +188,13 @@ class ACLDisabled(CaserverError):
 class Unavailable(CaserverError):
     """The operation is not possible now; a retry may help."""
 
+    code = ErrorCode.UNAVAILABLE
+
 
 class NoLeader(Unavailable):
     """No leader was found in time."""
+
+    code = ErrorCode.NO_LEADER
 
     def __init__(self, detail: str = "No cluster leader") -> None:
         super().__init__(detail)
@@ -170,17 +211,25 @@ class DeviceBusy(NotLeader):
 class NotInitialized(Unavailable):
     """The CA has no active root yet."""
 
+    code = ErrorCode.NOT_INITIALIZED
+
 
 class CommitFailed(Unavailable):
     """The command was not committed, and never will be."""
+
+    code = ErrorCode.NOT_COMMITTED
 
 
 class CommitUnknown(Unavailable):
     """The command may have been committed; read the state before a retry."""
 
+    code = ErrorCode.OUTCOME_UNKNOWN
+
 
 class ProviderUnavailable(Unavailable):
     """The provider did not answer, is sealed, or failed."""
+
+    code = ErrorCode.PROVIDER_UNAVAILABLE
 
 
 class CSRRequired(Unavailable):
@@ -190,9 +239,13 @@ class CSRRequired(Unavailable):
 class ProviderRefused(CaserverError):
     """The provider refused the request."""
 
+    code = ErrorCode.PROVIDER_REFUSED
+
 
 class ReloadFailed(CaserverError):
     """The new settings have faults; the server keeps the old ones."""
+
+    code = ErrorCode.RELOAD_FAILED
 
 
 class Corrupt(Exception):

@@ -18,11 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
-from caserver.client.failures import ClientError as ClientError  # noqa: PLC0414 - callers import it with the client
-from caserver.client.failures import ConnectionCode
-from caserver.client.failures import ConnectionFailed as ConnectionFailed  # noqa: PLC0414 - callers import it with the client
-from caserver.client.failures import NotConnected as NotConnected  # noqa: PLC0414 - callers import it with the client
-from caserver.client.failures import UnexpectedResponse as UnexpectedResponse  # noqa: PLC0414 - callers import it with the client
+from caserver.client.failures import ClientError, ConnectionCode, ConnectionFailed, NotConnected, UnexpectedResponse
 from caserver.commands import System
 from caserver.common.net import error_headers, signs_of_life
 from caserver.common.net.host_port import host_port
@@ -42,6 +38,23 @@ if TYPE_CHECKING:
 
     from caserver.client.connection import Connection, Kept
     from caserver.client.tunnel import Route
+
+__all__ = [
+    "ANSWER_MAX",
+    "CONNECT_TIMEOUT",
+    "DEFAULT_ADDRESS",
+    "PATH_MAX",
+    "READ_TIMEOUT",
+    "Answer",
+    "Client",
+    "ClientError",
+    "ClientSettings",
+    "ConnectionFailed",
+    "NotConnected",
+    "UnexpectedResponse",
+    "new_idempotency_key",
+    "variable",
+]
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 CONNECT_TIMEOUT = 5.0  # seconds

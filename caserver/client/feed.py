@@ -15,12 +15,13 @@ from math import inf
 from urllib.parse import urlencode
 
 import msgspec
-from msgspec import Struct, field
+from msgspec import field
 
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.grants import Grant, fetch_grants
 from caserver.client.leaf import Identities, Leaf, read_leaf
+from caserver.client.list_results import ListResult
 from caserver.client.model.answer import RootsAnswer, read_roots
 from caserver.client.model.bundles import refusal
 from caserver.client.model.clocks import Now
@@ -72,12 +73,10 @@ _REFUSED_RETRY = (2.0, 60.0)  # the same for bundles, while the token lacks a pe
 _log = logging.getLogger("caserver.client")
 
 
-class _Signed(Struct, frozen=True):
+class _Signed(ListResult, frozen=True):
     """Answer to one CSR: a leaf, or an error."""
 
     chain_pem: str = field(name="CertPEM", default="")
-    error: str = field(name="Error", default="")
-    status: int = field(name="Status", default=0)
     revision: str = field(name="Revision", default="")
 
 
@@ -446,7 +445,7 @@ class Feed:
                 new[service] = _checked(result, key, _spiffe_id(asked, service))
             except ValueError as exc:
                 problems[service] = str(exc)
-                self._servers.note_refusal(result.error)
+                self._servers.note_refusal(result.refusal)
                 if result.status == HTTPStatus.FORBIDDEN:
                     forbidden.append(service)
         self._catch_up_on_partners(new)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -17,10 +18,11 @@ from caserver.client.host_keys import StoredKey, discard, new_key, pending_keys,
 from caserver.client.machine import describe_machine
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.times import format_time
-from caserver.pki.host_proof import SKEW_MAX, credential_of, make_proof, wanted_time
+from caserver.errors import ErrorCode
+from caserver.pki.host_proof import SKEW_MAX, credential_of, make_proof
 
 PATH = "/v1/acl/join"
-_REFUSED = "login was refused"
+_EPOCH_SECONDS = re.compile(r"[0-9]{1,11}")  # not every later time is a date
 _ATTEMPTS = 3  # the first proof may have a wrong time, and the answer to the second may get lost
 _FORWARD_MAX = 600  # seconds by which a proof may be ahead of the clock of this host
 _PENDING_MAX = 4  # keys for one join token
@@ -32,6 +34,12 @@ _log = logging.getLogger("caserver.client")
 
 class UnknownHost(UnexpectedResponse):
     """The servers have refused a proof, and not for its time."""
+
+
+def _wanted_time(refusal: UnexpectedResponse) -> int | None:
+    """Return the time that a refusal names for the next proof, if it does."""
+    wanted = refusal.values.get("next_proof", "")
+    return int(wanted) if _EPOCH_SECONDS.fullmatch(wanted) else None
 
 
 class Proofs:
@@ -54,16 +62,17 @@ class Proofs:
                 answer = self._call("POST", PATH, body=body)
                 break
             except UnexpectedResponse as exc:
-                if _REFUSED not in exc.text:
+                if exc.code not in {ErrorCode.LOGIN_REFUSED, ErrorCode.UNTIMELY_PROOF}:
                     raise
-                if (wanted := wanted_time(exc.text)) is not None:
+                if (wanted := _wanted_time(exc)) is not None:
                     at, left, guesses = wanted, left - 1, []
                     if not (self._may_use(wanted, exc) and left):
                         raise
                 elif guesses := self._guesses(exc, at) if guesses is None else guesses:
                     at = guesses.pop(0)
                 else:
-                    raise UnknownHost(exc.status, "; ".join(filter(None, (exc.text, self.clocks)))) from None
+                    text = "; ".join(filter(None, (exc.text, self.clocks)))
+                    raise UnknownHost(exc.status, text, code=ErrorCode.LOGIN_REFUSED) from None
         if self.clocks:
             _log.warning("logged in, but %s; set the wrong clock right", self.clocks)
         return answer

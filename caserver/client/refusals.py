@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
-
 from caserver.client.client import UnexpectedResponse
-
-_UNKNOWN = "ACL not found"  # answer to an unknown or expired token
+from caserver.errors import ErrorCode
 
 
 def is_unknown_token(error: BaseException | None) -> bool:
     """Whether the servers refused a token because they do not know it."""
-    return isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN and _UNKNOWN in error.text
+    return isinstance(error, UnexpectedResponse) and error.code is ErrorCode.UNKNOWN_TOKEN

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import ssl
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -41,8 +40,8 @@ from caserver.common.net.signs_of_life import DIGEST
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, read_text
+from caserver.errors import ErrorCode
 
-_LACKS = re.compile(r"""lacks permission '([^']*)'(?: on "([^"]*)")?""")  # not the answer for a denied service
 _ROOTS, _LOGOUT = "/v1/connect/ca/roots", "/v1/acl/logout"
 _INDEX = "X-Consul-Index"
 # Seconds.
@@ -342,10 +341,10 @@ class Servers:
         if self._renewable is not None:
             self._renewable.forbidden(permission, name)
 
-    def note_refusal(self, text: str) -> None:
+    def note_refusal(self, refusal: UnexpectedResponse) -> None:
         """Call ``forbidden`` if an error names a missing permission. ``call`` does so, but not for the items of a list."""
-        if found := _LACKS.search(text):
-            self.forbidden(found[1], found[2] or "")
+        if refusal.code in {ErrorCode.MISSING_PERMISSION, ErrorCode.TOKEN_REQUIRED}:  # not for a denied service
+            self.forbidden(refusal.values["permission"], refusal.values.get("name", ""))
 
     def call(
         self,
@@ -379,7 +378,7 @@ class Servers:
                 if not anonymous and is_unknown_token(exc):
                     self._credentials.refused(token)
                 elif not anonymous and isinstance(exc, UnexpectedResponse):
-                    self.note_refusal(exc.text)
+                    self.note_refusal(exc)
                 if self._closed or not may_move or not _is_of_one_server(exc, self.runtime.clock.now().timestamp()):
                     raise
                 failure = exc

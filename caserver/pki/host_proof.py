@@ -14,23 +14,17 @@ from caserver.pki.keys import public_key_der
 
 AUDIENCE = "caserver/join"
 SKEW_MAX = 60  # seconds between the clocks of host and leader; a proof is valid for this long
-_WANTED = re.compile(r"; next proof: iat=([0-9]{1,11})$")
 # The facts of a machine, and their characters at most.
 _FACTS = {"label": 64, "release": 24, "disk": 8, "boot": 8, "former": 64, "ephemeral": 3}
 _LAST = 10**11  # epoch seconds; not every later time is a date
 
 
 class Untimely(NotVerified):
-    """A proof has a wrong time. The text is for its sender: ``wanted_time`` of every later release reads it."""
+    """A proof has a wrong time. The text is for its sender, and hosts up to 0.4.0 read the time at its end."""
 
     def __init__(self, fault: str, wanted: int) -> None:
         super().__init__(f"{fault}; next proof: iat={wanted}")
-
-
-def wanted_time(refusal: str) -> int | None:
-    """Return the time that a refusal names for the next proof, if it does."""
-    found = _WANTED.search(refusal)
-    return int(found[1]) if found else None
+        self.wanted = wanted  # epoch seconds for the next proof
 
 
 def make_proof(key: ec.EllipticCurvePrivateKey, issued_at: int, machine: Mapping[str, str] | None = None) -> str:

@@ -33,11 +33,12 @@ from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
 from caserver.common.backoff import Backoff
 from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.common.former_sentences.errors import code_of_answer
 from caserver.common.key_types import PrivateKey
 from caserver.host.workload import commands, join_attempts
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
-from caserver.pki.host_proof import make_proof, wanted_time
+from caserver.pki.host_proof import make_proof
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.spiffe import ServiceID
 from scripts.benchmarks.fleet_connection import Answer, Refused
@@ -139,7 +140,7 @@ class Host:
             try:
                 return await self._join_once()
             except Refused as exc:
-                if wanted_time(str(exc)) is not None:
+                if _wanted_time(exc) is not None:
                     end = -inf
                 elif not (exc.is_outage or exc.status == HTTPStatus.TOO_MANY_REQUESTS):
                     before = dict(self._shared.failures)
@@ -170,7 +171,7 @@ class Host:
             try:
                 answer = await ca.call("POST", login.HostLogin.path, body)
             except Refused as exc:
-                if (wanted := wanted_time(str(exc))) is None or not left:
+                if (wanted := _wanted_time(exc)) is None or not left:
                     raise
                 at = wanted
             else:
@@ -302,3 +303,9 @@ class Host:
                 self._shared.counts["reports"] += 1
                 header = answer[0].get(_REPORTS, "")
                 return header if configured or header == informed else ""
+
+
+def _wanted_time(refusal: Refused) -> int | None:
+    """Return the time that a refusal names for the next proof. The benchmark also measures servers that send no codes."""
+    _, values = code_of_answer(refusal.status, str(refusal))
+    return int(values["next_proof"]) if "next_proof" in values else None

@@ -17,6 +17,7 @@ from caserver.commands import with_short_names
 from caserver.common.telemetry.metrics import METRICS, Metric
 from caserver.common.text.fields import format_go_duration
 from caserver.common.text.setting import Setting
+from caserver.errors import ErrorCode
 from caserver.health.codes import CODES, Code
 from caserver.host.signer import settings as signer
 from caserver.host.workload import known_keys as workload
@@ -51,6 +52,7 @@ def tables() -> dict[str, str]:
         "Vault settings": _settings(providers.VAULT_SETTINGS),
         "Vault logins": _table(("Type", "Parameters", "Required"), (_login(*each) for each in AUTH_KINDS.items())),
         "routes": _routes(),
+        "error codes": _error_codes(),
         "server metrics": _metrics(each for each in METRICS if each not in (*of_workload, *of_signer)),
         "workload agent metrics": _metrics(of_workload),
         "signer metrics": _metrics(of_signer),
@@ -110,6 +112,11 @@ def _routes() -> str:
         for each in ROUTES
     )
     return _table(("Request", "Permission", "Purpose"), rows)
+
+
+def _error_codes() -> str:
+    rows = ((f"`{code}`", ", ".join(f"`{name}`" for name in code.required), code.meaning) for code in ErrorCode)
+    return _table(("Code", "Values", "Meaning"), rows)
 
 
 def _metrics(metrics: Iterable[Metric]) -> str:

@@ -445,7 +445,7 @@ class Life:
             )
         except CaserverError as exc:
             answer = exc
-        return encode_answer(answer)
+        return encode_answer(answer, self.log.state.level)
 
     # -- the end
 

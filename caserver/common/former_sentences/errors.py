@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 
-from caserver.errors import ErrorCode
+from caserver.errors import CaserverError, ErrorCode
 
 _LACKS = r"""lacks permission '(?P<permission>[^']*)'(?: on "(?P<name>.*)")?"""
 # Status, code, and a pattern for the beginning of the text. Its groups are the values. The first match counts.
 _SENTENCES = (
     (400, ErrorCode.WRONG_RESET_INDEX, r"Invalid bootstrap reset index \(.*reset index: (?P<reset_index>[0-9]+)"),
     (400, ErrorCode.METHOD_NOT_ALLOWED, "a running cluster cannot remove"),  # 0.1.0 had the route only to say so
+    (400, ErrorCode.UNREADABLE_FRAME, "a frame between servers does not fit"),
     (403, ErrorCode.TOKEN_REQUIRED, rf"Permission denied: anonymous token {_LACKS}"),
     (403, ErrorCode.MISSING_PERMISSION, rf"Permission denied: token with AccessorID '(?P<accessor>[^']*)' {_LACKS}"),
     (403, ErrorCode.BOOTSTRAP_DONE, r"Permission denied: ACL bootstrap .*reset index: (?P<reset_index>[0-9]+)"),
@@ -36,8 +37,10 @@ _BY_STATUS = {
     421: ErrorCode.MISDIRECTED,
     429: ErrorCode.RATE_LIMITED,
     431: ErrorCode.TOO_LARGE,
+    501: ErrorCode.INVALID_REQUEST,
     503: ErrorCode.UNAVAILABLE,
 }
+_STATUS_OF_KIND = {"InvalidRequest": 400, "PermissionDenied": 403}  # every other kind has only the code of its class
 
 
 def code_of_answer(status: int, text: str) -> tuple[ErrorCode, dict[str, str]]:
@@ -46,3 +49,11 @@ def code_of_answer(status: int, text: str) -> tuple[ErrorCode, dict[str, str]]:
         if known_status == status and (found := re.match(pattern, text, re.DOTALL)):
             return code, {name: value for name, value in found.groupdict().items() if value}
     return _BY_STATUS.get(status, ErrorCode.OTHER), {}
+
+
+def with_derived_code(error: CaserverError) -> CaserverError:
+    """Give a code to an error that another server has sent without one."""
+    if error.kind not in _STATUS_OF_KIND:
+        return error
+    code, values = code_of_answer(_STATUS_OF_KIND[error.kind], error.detail)
+    return error.with_code(code, **values)

@@ -110,7 +110,7 @@ class Answers:
     async def _note_failed_call(self, requests: Iterable[Waiting], failure: ClientError | KubernetesError) -> None:
         """Treat a refused call as the refusal of each request, and any other failure as an outage."""
         if isinstance(failure, UnexpectedResponse) and failure.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-            await _each(self._not_signed(each, failure.status, failure.text) for each in requests)
+            await _each(self._not_signed(each, failure) for each in requests)
         else:
             await _each(self._delayed(each, _OUTAGE) for each in requests)
 
@@ -200,7 +200,7 @@ class Answers:
 
     async def _take(self, waiting: Waiting, service: str, result: Result, waits_for: _WaitsFor) -> None:
         if result.error:
-            await self._not_signed(waiting, result.status, result.error)
+            await self._not_signed(waiting, result.refusal)
             return
         waiting.rank += 1  # if this leaf fails, others come first
         try:
@@ -240,14 +240,14 @@ class Answers:
         """Return the seconds until a leaf begins, by the clock of Kubernetes."""
         return signed.leaf.not_before - self._dependencies.kubernetes.transport.time()
 
-    async def _not_signed(self, waiting: Waiting, status: int, error: str) -> None:
-        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            await self._failed(waiting, error)
-        elif status == HTTPStatus.TOO_MANY_REQUESTS:
+    async def _not_signed(self, waiting: Waiting, error: UnexpectedResponse) -> None:
+        if error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            await self._failed(waiting, error.text)
+        elif error.status == HTTPStatus.TOO_MANY_REQUESTS:
             await self._delayed(waiting, "the servers sign at their limit; wait, or raise CSRMaxPerSecond")
         else:
             self._dependencies.servers.note_refusal(error)
-            await self._refused(waiting, f"the servers refuse its leaf: {error}")
+            await self._refused(waiting, f"the servers refuse its leaf: {error.text}")
 
     async def _answer(self, waiting: Waiting, status: dict[str, Any]) -> bool:
         """Write the status of a request; return whether that has worked."""

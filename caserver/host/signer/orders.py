@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_der_publ
 from msgspec import Struct, field
 
 from caserver.client.leaf import Leaf
+from caserver.client.list_results import ListResult
 from caserver.common.pod_times import LIFETIME_MIN
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, InvalidCSR
@@ -33,14 +34,12 @@ class Denial(Exception):
         self.reason = reason
 
 
-class Result(Struct, frozen=True, rename="pascal"):
+class Result(ListResult, frozen=True, rename="pascal"):
     """Answer of the servers for one pod: a leaf, or an error."""
 
     chain_pem: str = field(name="CertPEM", default="")
     serial_number: str = ""
     refresh_at: datetime | None = None
-    error: str = ""
-    status: int = 0
 
 
 class Signed(Struct, frozen=True):

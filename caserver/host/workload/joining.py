@@ -37,10 +37,10 @@ from caserver.common.environment import epoch_seconds
 from caserver.common.files import read_regular, replacing
 from caserver.common.join_string import NEW_ONE, Invitation, JoinString, MachineString
 from caserver.common.text.times import format_time
+from caserver.errors import ErrorCode
 from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost, leaf_hashes
 from caserver.host.workload.settings import Settings
 from caserver.pki.ca_list import fingerprint
-from caserver.pki.host_proof import wanted_time
 
 _JOINED = "joined.json"
 _HOST = "X-Caserver-Host"
@@ -293,7 +293,7 @@ def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: A
         else:
             found = proofs.join(key_file, secret, ca.runtime.entropy, given.host)
     except UnexpectedResponse as exc:
-        if wanted_time(exc.text) is None:
+        if exc.code is not ErrorCode.UNTIMELY_PROOF:
             raise
         raise ClocksDiffer(proofs.clocks or str(exc), "set the wrong clock right, and try again") from exc
     if found is not None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
-from caserver.errors import PermissionDenied, Unavailable
+from caserver.errors import ErrorCode, PermissionDenied, Unavailable
 from caserver.server.acl.permissions import (
     SERVICE_WRITE,
     Caller,
@@ -127,12 +127,14 @@ class Gate:
             return None
         token = self._valid(state, caller.token)
         if token is None and caller.token is not None:
-            return PermissionDenied(UNKNOWN_TOKEN)
+            return unknown_token()
         unnamed = not permission.name and permission.resource is Resource.SERVICE
         covered = (could_authorize if unnamed else authorize)(
             self._rules_of(acl, token), permission, default_allow=mode.default_allow
         )
-        return None if covered else PermissionDenied(DENIED)
+        if covered:
+            return None
+        return PermissionDenied(DENIED).with_code(ErrorCode.MISSING_PERMISSION)  # ``recorded`` adds the values
 
     def may_sign(self, accessor_id: str, service: str) -> bool:
         """Return whether a token is valid, and may have leaves of a service."""
@@ -179,7 +181,7 @@ class Gate:
         """Return the token that the caller has sent; PermissionDenied if it has sent none, or an invalid one."""
         token = None if caller.token is None else self.token(caller)
         if token is None:
-            raise PermissionDenied(UNKNOWN_TOKEN)
+            raise unknown_token()
         return token
 
     def _valid(self, state: CAState, secret: Secret | None) -> Token | None:
@@ -242,6 +244,11 @@ def grants_of_identity(identity: ServiceIdentity) -> list[Grant]:
     return own + [Grant(resource, READ, prefix=True) for resource in ("service", "node")]
 
 
+def unknown_token() -> PermissionDenied:
+    """Return the error for a token that does not exist or has expired."""
+    return PermissionDenied(UNKNOWN_TOKEN).with_code(ErrorCode.UNKNOWN_TOKEN)
+
+
 def admit(gate: Gate, caller: Caller, permission: Permission | None, *, operation: str) -> None:
     """Raise and record PermissionDenied unless the caller has the permission."""
     refusal = gate.refusal(caller, permission)
@@ -255,18 +262,22 @@ def recorded(
     """Record a refusal; return it with the missing permission in Consul's words."""
     accessor = gate.accessor(caller)
     gate.record(Refusal(accessor, caller.source, operation, needs=str(permission), reason=refusal.detail))
-    if permission is None or refusal.detail != DENIED:
+    if permission is None or refusal.code is not ErrorCode.MISSING_PERMISSION:
         return refusal
-    lacks = f"lacks permission '{permission.resource}:{permission.access}'"
+    values = {"permission": f"{permission.resource}:{permission.access}"}
+    lacks = f"lacks permission '{values['permission']}'"
     if permission.name:
+        values["name"] = permission.name
         lacks += f' on "{permission.name}"'
     if accessor != ANONYMOUS_ID:
-        return PermissionDenied(f"{DENIED}: token with AccessorID '{accessor}' {lacks}")
+        error = PermissionDenied(f"{DENIED}: token with AccessorID '{accessor}' {lacks}")
+        return error.with_code(ErrorCode.MISSING_PERMISSION, accessor=accessor, **values)
     hint = "The anonymous token is used implicitly when a request does not specify a token."
-    return PermissionDenied(f"{DENIED}: anonymous token {lacks}. {hint}")
+    return PermissionDenied(f"{DENIED}: anonymous token {lacks}. {hint}").with_code(ErrorCode.TOKEN_REQUIRED, **values)
 
 
 def refused_login(gate: Gate, caller: Caller, *, needs: str, reason: str) -> PermissionDenied:
     """Record why a login was refused, and return an error without the reason: the caller may be anybody."""
     gate.record(Refusal(gate.accessor(caller), caller.source, "LogIn", needs=f"login on {needs}", reason=reason))
-    return PermissionDenied(f"{DENIED}: the login was refused; the log of the leader has the reason")
+    error = PermissionDenied(f"{DENIED}: the login was refused; the log of the leader has the reason")
+    return error.with_code(ErrorCode.LOGIN_REFUSED)

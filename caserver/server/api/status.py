@@ -8,6 +8,7 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from caserver import errors
+from caserver.common.former_sentences.errors import code_of_answer
 
 # The most derived class decides; the base class covers all others.
 STATUS: dict[type[errors.CaserverError], HTTPStatus] = {
@@ -36,7 +37,10 @@ def status_of(error: errors.CaserverError) -> int:
 
 
 def text_of(error: errors.CaserverError) -> str:
-    """Return the body; it begins with a warning if the outcome is unknown."""
-    if isinstance(error, errors.CommitUnknown) and not error.detail.startswith(UNKNOWN_OUTCOME):
-        return f"{UNKNOWN_OUTCOME}\n{error.detail}" if error.detail else UNKNOWN_OUTCOME
-    return error.detail
+    """Return the body. A client that reads no code must also learn of an unknown outcome, so it begins with a warning."""
+    if not isinstance(error, errors.CommitUnknown):
+        return error.detail
+    understood, _ = code_of_answer(status_of(error), error.detail)
+    if understood is errors.ErrorCode.OUTCOME_UNKNOWN:
+        return error.detail
+    return f"{UNKNOWN_OUTCOME}\n{error.detail}" if error.detail else UNKNOWN_OUTCOME

@@ -139,7 +139,14 @@ def channel_to_peers(config: AgentConfig, identity: NodeIdentity, log: RaftLog, 
         return None if address is None or name == config.node_name else (address.host, address.forward_port)
 
     bind = (config.bind_addr, config.ports.forward)
-    return Channel(identity, address_of=address_of, bind=bind, connections=connections, detour_of=log.detour_of)
+    return Channel(
+        identity,
+        address_of=address_of,
+        bind=bind,
+        connections=connections,
+        detour_of=log.detour_of,
+        level=lambda: log.state.level,
+    )
 
 
 def providers_of(

@@ -33,6 +33,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.keys.node_identity import NodeIdentity, certified_name
 from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.operations.request import Answer, Request
+from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 
 PATH = "/internal"
 # Bytes. The largest request body of the API fits, escaped as JSON, and so do 128 ML-DSA leaves with full chains. Releases
@@ -145,6 +146,7 @@ class Channel:
         connections: int = _CONNECTIONS_MAX,
         frame_max: int = FRAME_MAX,
         detour_of: Callable[[str], str | None] = lambda _: None,
+        level: Callable[[], int] = lambda: FIRST_LEVEL,  # of the cluster
     ) -> None:
         """``address_of`` returns the present address of another server of the cluster, and None for any other name.
 
@@ -157,6 +159,7 @@ class Channel:
         self._address_of, self._detour_of = address_of, detour_of
         self._bind = bind
         self._sessions: dict[str, aiohttp.ClientSession] = {}
+        self._level = level
         self._links: dict[str, asyncio.Task[_Link]] = {}  # to each peer; open, being opened, or failed
         self._http: WebServer | None = None
         self._retiring: set[asyncio.Task[None]] = set()
@@ -325,7 +328,7 @@ class Channel:
                 task.add_done_callback(self._answering.discard)
 
     async def _answer(self, serve: Serve, peer: str, socket: web.WebSocketResponse, data: bytes) -> None:
-        answer = encode_answer(await self._perform(serve, peer, data[_NUMBER_BYTES:]))
+        answer = encode_answer(await self._perform(serve, peer, data[_NUMBER_BYTES:]), self._level())
         if len(answer) > self._frame_max:
             answer = encode_answer(Unavailable(f"the answer is larger than {self._frame_max} bytes"))
         with suppress(ConnectionError):  # the peer is gone

@@ -12,10 +12,12 @@ from typing import Any, Literal
 import msgspec
 
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError, InvalidRequest
+from caserver.errors import CaserverError, ErrorCode, InvalidRequest
 from caserver.server.acl.permissions import Caller
+from caserver.server.operations.ca import LeavesSigned
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.operations.table import OPERATIONS
+from caserver.server.state.stored.level_numbers import CODES_LEVEL, FIRST_LEVEL
 
 VERSION = 6  # for all levels; servers with different ones refuse each other
 _UNREADABLE = "a frame between servers does not fit"  # every release begins this refusal with the same words
@@ -67,11 +69,22 @@ def decode_request(frame: bytes) -> tuple[Caller, Request[Any]]:
     return decoded.caller, decoded.request
 
 
-def encode_answer(answer: Answer | CaserverError) -> bytes:
-    """Return the frame of an answer or an error."""
+def encode_answer(answer: Answer | CaserverError, level: int = FIRST_LEVEL) -> bytes:
+    """Return the frame of an answer or an error, as every server of a cluster at ``level`` can read it."""
     if isinstance(answer, CaserverError):
         answer = Failure.of(answer)
+    if level < CODES_LEVEL:
+        answer = _without_codes(answer)
     return _encoder.encode({"version": VERSION, "answer": answer})
+
+
+def _without_codes(answer: Answer) -> Answer:
+    if isinstance(answer, Failure):
+        return answer.without_code()
+    if isinstance(answer, LeavesSigned):
+        results = (result.without_code() if isinstance(result, Failure) else result for result in answer.results)
+        return msgspec.structs.replace(answer, results=tuple(results))
+    return answer
 
 
 def decode_answer(frame: bytes) -> Answer:
@@ -80,11 +93,6 @@ def decode_answer(frame: bytes) -> Answer:
     if isinstance(answer, Failure):
         raise answer.error
     return answer
-
-
-def is_unreadable(error: InvalidRequest) -> bool:
-    """Whether the error says that this server or the other one could not read a frame."""
-    return error.detail.startswith(_UNREADABLE)
 
 
 def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
@@ -96,4 +104,4 @@ def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
         raise InvalidRequest(
             f"{_UNREADABLE} version {VERSION} at {place if place[:2] == '`$' else 'its start'}; "
             "run the same release of caserver on every server"
-        ) from None
+        ).with_code(ErrorCode.UNREADABLE_FRAME) from None

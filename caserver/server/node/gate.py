@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError, PermissionDenied
-from caserver.server.acl.gate import DENIED, UNKNOWN_TOKEN, Gate, recorded
+from caserver.errors import CaserverError, ErrorCode, PermissionDenied
+from caserver.server.acl.gate import DENIED, Gate, recorded
 from caserver.server.acl.permissions import AGENT_READ, SERVICE_WRITE, Caller, Permission
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.cluster import ReadIndex
@@ -89,7 +89,7 @@ class NodeGate:
             refusal = await self._refusal(caller, permission)
             if refusal is None:
                 continue
-            if refusal.detail == UNKNOWN_TOKEN:
+            if refusal.code is ErrorCode.UNKNOWN_TOKEN:
                 raise recorded(self._gate, refusal, caller, permission, operation=operation)
             break  # the copy has caught up
         return [self._refusal_now(caller, permission) is None for permission in permissions]

@@ -24,6 +24,7 @@ from caserver.errors import (
     CommitUnknown,
     Conflict,
     DeviceBusy,
+    ErrorCode,
     InvalidRequest,
     NoLeader,
     NotInitialized,
@@ -33,7 +34,7 @@ from caserver.errors import (
 )
 from caserver.server.acl.permissions import Caller
 from caserver.server.internode.releases import Release, both_releases
-from caserver.server.node.frames import decode_answer, decode_request, encode_request, is_unreadable
+from caserver.server.node.frames import decode_answer, decode_request, encode_request
 from caserver.server.operations.ca import DROP_AFTER, ChangeConfiguration
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import Answer, AnswerT, Request
@@ -158,7 +159,7 @@ class LeaderClient:
         try:
             return decode_answer(received)
         except InvalidRequest as exc:
-            if not is_unreadable(exc):
+            if exc.code is not ErrorCode.UNREADABLE_FRAME:
                 raise
             # Raises if a value of the client fits no frame: a client must not be able to make this server unready.
             _, request = decode_request(sent)

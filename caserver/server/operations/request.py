@@ -7,8 +7,10 @@ from enum import Enum, auto
 from typing import Any, ClassVar, Generic, TypeVar, get_args
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
-from caserver.errors import CaserverError, RateLimited, from_kind
+from caserver.common.former_sentences.errors import with_derived_code
+from caserver.errors import CaserverError, RateLimited, from_kind, known_code
 from caserver.server.acl.permissions import Permission
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 
@@ -111,11 +113,18 @@ class Failure(Answer, frozen=True):
     kind: str  # class name in ``caserver.errors``
     detail: str
     retry_after: float | None = None  # seconds, with RateLimited
+    code: str | UnsetType = UNSET  # travels from level 5 on, like the values
+    values: dict[str, str] | UnsetType = UNSET
 
     @classmethod
     def of(cls, error: CaserverError) -> Failure:
         """Return the failure that carries ``error``."""
-        return cls(error.kind, error.detail, error.retry_after if isinstance(error, RateLimited) else None)
+        retry_after = error.retry_after if isinstance(error, RateLimited) else None
+        return cls(error.kind, error.detail, retry_after, error.code.value, dict(error.values) or UNSET)
+
+    def without_code(self) -> Failure:
+        """Return the failure as servers below level 5 read it."""
+        return Failure(self.kind, self.detail, self.retry_after)
 
     @property
     def error(self) -> CaserverError:
@@ -123,4 +132,7 @@ class Failure(Answer, frozen=True):
         error = from_kind(self.kind, self.detail)
         if isinstance(error, RateLimited) and self.retry_after is not None:
             error.retry_after = self.retry_after
-        return error
+        values = self.values or {}
+        if code := known_code(self.code or "", values):
+            return error.with_code(code, **values)
+        return with_derived_code(error)

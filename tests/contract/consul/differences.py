@@ -332,6 +332,8 @@ LEAF_DIFFERENCES: Mapping[str, str] = {
 OWN_HEADERS: Mapping[str, str] = {
     "Retry-After": "tells a client when to retry",
     "X-Caserver-Renew-After": "tells a client when to request its next leaf",
+    "X-Caserver-Error": "tells a client the code of an error",
+    "X-Caserver-Error-Values": "tells a client the values of that code",
     "X-Caserver-Backups": "tells the doctor whether a server writes automatic backups",
     "X-Caserver-Level": "tells a command whether every server knows a repeated write",
     "X-Caserver-Digest": "lets a client wait with signs of life while the answer stays the same",

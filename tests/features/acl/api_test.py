@@ -404,7 +404,8 @@ async def test_each_csr_of_a_list_needs_its_own_permission(world: World) -> None
     denied = (
         f"Permission denied: token with AccessorID '{token['AccessorID']}' lacks permission 'service:write' on \"db\""
     )
-    assert db == {"Error": denied, "Status": 403}
+    values = {"accessor": token["AccessorID"], "permission": "service:write", "name": "db"}
+    assert db == {"Error": denied, "Status": 403, "Code": "MissingPermission", "Values": values}
     assert (alone.status, alone.text) == (403, denied)
 
 

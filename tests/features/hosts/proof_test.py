@@ -2,7 +2,7 @@
 
 import pytest
 
-from caserver.pki.host_proof import Untimely, checked_proof, make_proof, wanted_time
+from caserver.pki.host_proof import Untimely, checked_proof, make_proof
 from caserver.pki.jws import NotVerified, signed
 from tests.testkit.keys import private_key
 
@@ -19,7 +19,8 @@ def test_a_proof_of_another_time_learns_the_right_one(issued_at):
     with pytest.raises(Untimely) as refusal:
         checked_proof(make_proof(KEY, issued_at), NOW)
 
-    assert wanted_time(str(refusal.value)) == NOW
+    assert refusal.value.wanted == NOW
+    assert str(refusal.value).endswith(f"; next proof: iat={NOW}")
 
 
 @pytest.mark.parametrize("issued_at", [None, True, str(NOW), NOW + 0.5])

@@ -240,10 +240,11 @@ class Server:
         return task.result()
 
     async def _answer(self, frame: bytes) -> bytes:
+        level = self._server.node.log.state.level
         try:
-            return encode_answer(await self._server.execute(*decode_request(frame)))
+            return encode_answer(await self._server.execute(*decode_request(frame)), level)
         except CaserverError as exc:
-            return encode_answer(exc)
+            return encode_answer(exc, level)
 
 
 class _Log:

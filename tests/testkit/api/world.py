@@ -69,11 +69,12 @@ class LocalHop:
         self.before()
         if node not in self.servers:
             raise NotLeader(f"{node} cannot be reached")
+        level = self.servers[node].node.log.state.level
         try:
             caller, request = decode_request(self.alter_request(frame))
-            return bytes(self.alter_answer(encode_answer(await self.servers[node].execute(caller, request))))
+            return bytes(self.alter_answer(encode_answer(await self.servers[node].execute(caller, request), level)))
         except CaserverError as exc:
-            return encode_answer(exc)
+            return encode_answer(exc, level)
 
 
 @dataclass

@@ -340,6 +340,8 @@ class NotSigned(Document, frozen=True):
 
     error: str
     status: Annotated[int, Meta(description="HTTP status that this CSR alone would have had.")]
+    code: Annotated[str, Meta(description="As in the header X-Caserver-Error.")]
+    values: Annotated[dict[str, str], Meta(description="The values of the code.")]
 
 
 _RESULTS = {"items": {"oneOf": [{"$ref": REF.format(name=name)} for name in ("Leaf", "NotSigned")]}}

@@ -11,8 +11,8 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
-from caserver.errors import ACLDisabled, InvalidRequest, PermissionDenied
-from caserver.server.acl.gate import UNKNOWN_TOKEN
+from caserver.errors import ACLDisabled, InvalidRequest
+from caserver.server.acl.gate import unknown_token
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.acl import (
     HIDDEN,
@@ -153,7 +153,7 @@ async def get_own_token(node: NodeView, call: Call) -> Reply:
     state = await fresh_state(node, call)
     token = None if call.options.token is None else node.gate.token(call.caller(node))
     if token is None:
-        raise PermissionDenied(UNKNOWN_TOKEN)
+        raise unknown_token()
     return acl_reply(node, call, TokenAnswer.of(token, state.acl), state.acl)
 
 
@@ -163,7 +163,7 @@ async def get_token(node: NodeView, call: Call) -> Reply:
     acl = await read_acls(node, call)
     token = acl.tokens.get(accessor_id)
     if token is None or token.is_expired(node.gate.now()):
-        raise PermissionDenied(UNKNOWN_TOKEN)
+        raise unknown_token()
     return acl_reply(node, call, TokenAnswer.of(token, acl), acl)
 
 
@@ -229,7 +229,7 @@ async def get_policy_by_name(node: NodeView, call: Call) -> Reply:
 
 def _policy(node: NodeView, call: Call, acl: ACLState, policy: Policy | None) -> Reply:
     if policy is None:
-        raise PermissionDenied(UNKNOWN_TOKEN)  # Consul uses this text for policies, too
+        raise unknown_token()  # Consul uses this text for policies, too
     return acl_reply(node, call, PolicyAnswer.from_attributes(policy), acl)
 
 

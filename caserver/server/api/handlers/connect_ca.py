@@ -19,14 +19,21 @@ from caserver.common.environment import epoch_seconds
 from caserver.common.net.signs_of_life import DIGEST
 from caserver.common.text import forms
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError, ConnectDisabled, InvalidQuery, InvalidRequest, NotInitialized, Unavailable
+from caserver.errors import (
+    CaserverError,
+    ConnectDisabled,
+    ErrorCode,
+    InvalidQuery,
+    InvalidRequest,
+    NotInitialized,
+    Unavailable,
+)
 from caserver.pki import bundle_list, effect_report
 from caserver.pki.certificates import load_certificate
 from caserver.pki.csr import MAX_CSR_CHARS
 from caserver.pki.java_paths import csr_warnings
 from caserver.pki.post_quantum import trial
 from caserver.pki.spiffe import check_service_name
-from caserver.server.acl.gate import UNKNOWN_TOKEN
 from caserver.server.acl.permissions import Caller
 from caserver.server.api import consent, status
 from caserver.server.api.attendance import attending
@@ -463,7 +470,7 @@ async def _sign_list(
         try:
             return [(await signing).leaf]
         except CaserverError as exc:
-            if isinstance(exc, Unavailable | ConnectDisabled) or exc.detail == UNKNOWN_TOKEN:
+            if isinstance(exc, Unavailable | ConnectDisabled) or exc.code is ErrorCode.UNKNOWN_TOKEN:
                 raise
             return [Failure.of(exc)]
     return await signed_together(node, caller, SignLeaves(csrs, terms))
@@ -533,7 +540,8 @@ def _result(result: IssuedLeaf | Failure) -> Leaf | NotSigned:
 
 def not_signed(failure: Failure) -> NotSigned:
     """Return the error of one leaf in a list."""
-    return NotSigned(status.text_of(failure.error), status.status_of(failure.error))
+    error = failure.error
+    return NotSigned(status.text_of(error), status.status_of(error), error.code.value, dict(error.values))
 
 
 async def get_forecast(node: NodeView, call: Call) -> Reply:

@@ -8,8 +8,9 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
+from caserver.common.net import error_headers
 from caserver.common.text.fields import Secret
-from caserver.errors import InvalidRequest
+from caserver.errors import ErrorCode, InvalidRequest
 from caserver.server.acl.issuers.risks import open_rules, risks_of
 from caserver.server.acl.machines.checks import shared_jwts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
@@ -92,7 +93,7 @@ async def get_auth_method(node: NodeView, call: Call) -> Reply:
     acl = await read_acls(node, call)
     method = acl.auth_method(name)
     if method is None:
-        return Reply(status=HTTPStatus.NOT_FOUND)
+        return Reply(headers=error_headers.encode(ErrorCode.NOT_FOUND), status=HTTPStatus.NOT_FOUND)
     return acl_reply(node, call, AuthMethodAnswer.of(method), acl)
 
 
@@ -154,7 +155,7 @@ async def get_binding_rule(node: NodeView, call: Call) -> Reply:
     acl = await read_acls(node, call)
     rule = acl.binding_rules.get(rule_id)
     if rule is None:
-        return Reply(status=HTTPStatus.NOT_FOUND)
+        return Reply(headers=error_headers.encode(ErrorCode.NOT_FOUND), status=HTTPStatus.NOT_FOUND)
     return acl_reply(node, call, BindingRuleAnswer.of(rule), acl)
 
 

@@ -11,8 +11,9 @@ from http import HTTPStatus
 from msgspec.structs import replace
 
 from caserver.common.awaiting import first
+from caserver.common.net import error_headers
 from caserver.common.net.host_port import PORT_MAX, host_port
-from caserver.errors import CaserverError, InvalidRequest, NoLeader, NotFound
+from caserver.errors import CaserverError, ErrorCode, InvalidRequest, NoLeader, NotFound
 from caserver.server.acl.permissions import OPERATOR_READ, Caller
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Success
@@ -79,10 +80,13 @@ async def get_ready(node: NodeView, call: Call) -> Reply:
     The header ``X-Caserver-Login`` is ``required`` if ``operator:read`` needs a token, and otherwise ``optional``.
     """
     found = node.ready()
-    status = HTTPStatus.OK if found.ready else HTTPStatus.SERVICE_UNAVAILABLE
     # For the page: a refused request would stand in the audit trail.
     login = "required" if node.gate.would_refuse(Caller(), OPERATOR_READ) else "optional"
-    return json_reply(node, call, found, {"X-Caserver-Login": login}, status=status)
+    headers = {"X-Caserver-Login": login}
+    if found.ready:
+        return json_reply(node, call, found, headers)
+    headers |= error_headers.encode(ErrorCode.UNHEALTHY)
+    return json_reply(node, call, found, headers, status=HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 async def get_https_ca(node: NodeView, call: Call) -> Reply:
@@ -177,14 +181,17 @@ async def _change_peers(node: NodeView, call: Call, request: AddPeer | RemovePee
         remedy = (
             "only a majority of the servers can change their list; start them, or see `caserver help lost-majority`"
         )
-        raise NoLeader(f"{exc.detail}: {remedy}") from exc
+        raise NoLeader(f"{exc.detail}: {remedy}").with_code(ErrorCode.NO_LEADER, remedy=remedy) from exc
 
 
 async def get_autopilot_health(node: NodeView, call: Call) -> Reply:
     """Return the health of the servers as the leader sees it; 429 if one is unhealthy."""
     call.check_datacenter(node)
     document = await health_of(node, await _servers(node, call))
-    return json_reply(node, call, document, status=HTTPStatus.OK if document.healthy else HTTPStatus.TOO_MANY_REQUESTS)
+    if document.healthy:
+        return json_reply(node, call, document)
+    headers = error_headers.encode(ErrorCode.UNHEALTHY)
+    return json_reply(node, call, document, headers, status=HTTPStatus.TOO_MANY_REQUESTS)
 
 
 async def health_of(node: NodeView, found: ServersRead) -> Health:

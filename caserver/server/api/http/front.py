@@ -24,11 +24,11 @@ import structlog
 
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock
-from caserver.common.net import signs_of_life
+from caserver.common.net import error_headers, signs_of_life
 from caserver.common.net.listening import Address, Limits, Listening, client_of
 from caserver.common.net.open_connections import client_address
 from caserver.common.net.slow_readers import Parts, SlowReaders, Unsent
-from caserver.errors import CaserverError, InvalidRequest, TooLarge
+from caserver.errors import CaserverError, ErrorCode, InvalidRequest, TooLarge
 from caserver.server.api.http.incoming import Incoming, InvalidHTTP, Request
 from caserver.server.api.http.outgoing import Outgoing
 
@@ -50,6 +50,8 @@ Steps = Iterator[None]  # work for one request; at each ``yield``, the others of
 
 class SlowBody(CaserverError):
     """The client did not send its body in time."""
+
+    code = ErrorCode.REQUEST_TIMEOUT
 
 
 class Front:
@@ -249,7 +251,7 @@ class Connection(asyncio.BufferedProtocol):
             elif self.has_eof:
                 self.hang_up()
         except InvalidHTTP as exc:
-            self.answer(bare_answer(exc.status), is_last=True)
+            self.answer(bare_answer(exc.status, exc.code), is_last=True)
         except Exception:  # noqa: BLE001 - a bug must not affect the other connections of the group
             _log.exception("closed a connection because of a bug")
             self.transport.abort()
@@ -470,9 +472,10 @@ class Connection(asyncio.BufferedProtocol):
             self._abort()  # the answer would never leave
 
 
-def bare_answer(status: HTTPStatus) -> bytes:
+def bare_answer(status: HTTPStatus, code: ErrorCode) -> bytes:
     """Return an answer without a text, after which the connection ends."""
-    return f"HTTP/1.1 {status} {status.phrase}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode()
+    headers = f"{error_headers.CODE}: {code}\r\nContent-Length: 0\r\nConnection: close"
+    return f"HTTP/1.1 {status} {status.phrase}\r\n{headers}\r\n\r\n".encode()
 
 
 def _is_loopback(end: tuple[str, int] | None) -> bool:

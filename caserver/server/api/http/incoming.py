@@ -13,7 +13,7 @@ from http import HTTPStatus
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from caserver.errors import InvalidRequest
+from caserver.errors import ErrorCode, InvalidRequest
 
 HEAD_MAX = 32 << 10  # bytes of a request before its body
 LINES_MAX = 256  # of a head
@@ -33,9 +33,10 @@ _TRAILER = re.compile(rb"%b:%b*" % (_TOKEN, _TEXT))
 class InvalidHTTP(Exception):
     """The bytes are no HTTP request; ``status`` is the answer. No request can follow on the connection."""
 
-    def __init__(self, status: HTTPStatus) -> None:
+    def __init__(self, status: HTTPStatus, code: ErrorCode = ErrorCode.INVALID_REQUEST) -> None:
         super().__init__(status.phrase)
         self.status = status
+        self.code = code
 
 
 class Request:
@@ -139,7 +140,7 @@ class Incoming:
             head.lines += part.count(b"\n")
             head.size += len(part)
             if head.size > HEAD_MAX or head.lines > LINES_MAX:
-                raise InvalidHTTP(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+                raise InvalidHTTP(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, ErrorCode.TOO_LARGE)
             parser = self._parser = self._parser or HttpRequestParser(head)
             try:
                 parser.feed_data(part)

@@ -11,6 +11,8 @@ import msgspec
 from msgspec import Meta
 
 from caserver.common.environment import release
+from caserver.common.net import error_headers
+from caserver.errors import ErrorCode
 from caserver.pki.bundle_list import BundleList
 from caserver.pki.ca_list import CAList
 from caserver.pki.effect_report import Report
@@ -30,6 +32,7 @@ TEXT: Schema = {"type": "string"}
 FILE: Schema = {"type": "string", "format": "binary"}
 
 _ERROR = {TEXT_TYPE: {"schema": TEXT}}
+_ERROR_HEADERS = {name: {"$ref": f"#/components/headers/{name}"} for name in (error_headers.CODE, error_headers.VALUES)}
 ERRORS = {
     HTTPStatus.BAD_REQUEST: "The request is invalid. The first line names an error, further lines others and the remedy.",
     HTTPStatus.UNAUTHORIZED: "ACLs are disabled.",
@@ -90,10 +93,34 @@ def document(routes: Iterable[Route]) -> Schema:
         "paths": paths,
         "components": {
             "schemas": schemas,
-            "responses": {str(code): {"description": meaning, "content": _ERROR} for code, meaning in ERRORS.items()},
+            "responses": {str(status): _response(status, meaning, _ERROR) for status, meaning in ERRORS.items()},
+            "headers": _error_headers(),
             "securitySchemes": _SECURITY,
         },
     }
+
+
+def _error_headers() -> Schema:
+    """Describe the headers of an error. The codes are no ``enum``, with which a generated client would refuse a new one."""
+    codes = "".join(f"\n* `{code}`: {code.meaning}" for code in ErrorCode)
+    values = "".join(f"\n* `{code}`: {', '.join(code.required)}" for code in ErrorCode if code.required)
+    return {
+        error_headers.CODE: {
+            "description": f"The code of the error. For an unknown code, go by the status.\n{codes}",
+            "schema": {**TEXT, "examples": [code.value for code in ErrorCode]},
+        },
+        error_headers.VALUES: {
+            "description": f"The values of the code, like the query of a URL. Missing if they are too long.\n{values}",
+            "schema": TEXT,
+        },
+    }
+
+
+def _response(status: int, meaning: str, content: Schema) -> Schema:
+    found: Schema = {"description": meaning, "content": content}
+    if status >= HTTPStatus.BAD_REQUEST:
+        found["headers"] = _ERROR_HEADERS
+    return found
 
 
 def _operation(route: Route) -> Schema:
@@ -133,8 +160,7 @@ def _parameter(parameter: Parameter) -> Schema:
 def _responses(route: Route) -> Schema:
     content = _content(route.answer, route.media_answer)
     other = {
-        str(code): {"description": meaning, "content": content | _ERROR}
-        for code, meaning in route.other_statuses.items()
+        str(status): _response(status, meaning, content | _ERROR) for status, meaning in route.other_statuses.items()
     }
     errors = {str(code): {"$ref": f"#/components/responses/{code}"} for code in ERRORS}
     return {"200": {"description": "Success.", "content": content}} | errors | other

@@ -30,7 +30,7 @@ from caserver.server.api.options import token_of
 from caserver.server.api.route import BODY_MAX, Admission, Route
 from caserver.server.api.serving.leaf_refusal import refused_leaf
 from caserver.server.api.serving.plan import Plan, plan_of
-from caserver.server.api.serving.responses import Encoded, Encoder, error_reply, text_reply
+from caserver.server.api.serving.responses import Encoded, Encoder, error_reply
 
 _NO_PLAN = Plan()
 # A server whose release the others refuse has an outdated state. It only helps to find that fault.
@@ -226,7 +226,7 @@ class Responder:
 def _bug(request: Request, plan: Plan) -> Reply:
     """Log the exception that is being handled, and return the reply."""
     _log.exception("request_failed", method=request.method, path=plan.path)
-    return text_reply(status.INTERNAL_ERROR, HTTPStatus.INTERNAL_SERVER_ERROR)
+    return error_reply(CaserverError(status.INTERNAL_ERROR))
 
 
 async def _admit(node: NodeView, call: Call, route: Route) -> None:

@@ -9,8 +9,9 @@ from enum import IntEnum, auto
 from http import HTTPStatus
 
 from caserver.common.environment import Clock
+from caserver.common.net import error_headers
 from caserver.common.net.slow_readers import Parts
-from caserver.errors import CaserverError, ProviderUnavailable, RateLimited
+from caserver.errors import CaserverError, ErrorCode, ProviderUnavailable, RateLimited
 from caserver.server.api import status
 from caserver.server.api.call import Body, Reply
 from caserver.server.api.http.front import SlowBody
@@ -34,10 +35,11 @@ def text_reply(text: str, code: int, headers: Mapping[str, str] | None = None) -
 
 
 def error_reply(error: CaserverError, headers: Mapping[str, str] | None = None) -> Reply:
-    """Return the text and status of an error, with Retry-After where a retry helps."""
+    """Return the text, status and code of an error, with Retry-After where a retry helps."""
+    found = error_headers.encode(error.code, error.values)
     if isinstance(error, SlowBody):
-        return text_reply(error.detail, HTTPStatus.REQUEST_TIMEOUT)
-    found = dict(headers or {})
+        return text_reply(error.detail, HTTPStatus.REQUEST_TIMEOUT, found)
+    found |= headers or {}
     if isinstance(error, RateLimited):
         found["Retry-After"] = str(max(1, round(error.retry_after)))
     elif isinstance(error, ProviderUnavailable):
@@ -50,6 +52,7 @@ def method_reply(method: str, allow: str) -> Reply:
     headers = {"Allow": allow}
     if method == "OPTIONS":
         return Reply(headers=headers)
+    headers |= error_headers.encode(ErrorCode.METHOD_NOT_ALLOWED)
     return text_reply(f"method {method} not allowed", HTTPStatus.METHOD_NOT_ALLOWED, headers)
 
 

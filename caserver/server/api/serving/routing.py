@@ -11,14 +11,17 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from msgspec import Struct
 
+from caserver.common.net import error_headers
+from caserver.errors import ErrorCode, NotFound
 from caserver.server.api.call import Body, Reply
 from caserver.server.api.http.incoming import Request
 from caserver.server.api.options import BROKEN_ESCAPE
 from caserver.server.api.route import Route
 from caserver.server.api.routes.table import ROUTES
-from caserver.server.api.serving.responses import text_reply
+from caserver.server.api.serving.responses import error_reply
 
 _NO_ROUTE = "caserver serves only the CA endpoints of Consul's API; `caserver help api` lists them"
+_INVALID_PATH = Reply(headers=error_headers.encode(ErrorCode.INVALID_REQUEST), status=HTTPStatus.BAD_REQUEST)
 _HTML = "text/html; charset=utf-8"
 _PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)  # needs no decoding or cleaning
 _PATH_SAFE = "/$&+,:;=@~!*'()"
@@ -62,13 +65,13 @@ def _find_unusual(method: str, path: str, query: str) -> tuple[PathRoutes, str] 
         path = _path_of_url(path)
     decoded = unquote_to_bytes(path).decode("utf-8", "surrogateescape")
     if not path or "\0" in decoded or BROKEN_ESCAPE.search(path):
-        return Reply(status=HTTPStatus.BAD_REQUEST)
+        return _INVALID_PATH
     above, _, name = path.rpartition("/")
     if (endpoint := SUBTREES.get(above + "/")) and "%2f" in name.lower():  # a redirect would lead to another name
         return endpoint, decoded[len(endpoint.path) :]
     cleaned = _clean(decoded)
     if cleaned != decoded:
-        return _redirect(method, cleaned, query) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
+        return _redirect(method, cleaned, query) if _prints(path) else _INVALID_PATH
     if decoded in {"/", "/ui"}:
         return _redirect(method, "ui/", query)  # relative, because a proxy may serve the page below a path
     if endpoint := EXACT.get(decoded):
@@ -78,7 +81,7 @@ def _find_unusual(method: str, path: str, query: str) -> tuple[PathRoutes, str] 
             return each, decoded[len(each.path) :]
         if decoded + "/" == each.path:
             return _redirect(method, each.path, query)
-    return text_reply(_NO_ROUTE, HTTPStatus.NOT_FOUND) if _prints(path) else Reply(status=HTTPStatus.BAD_REQUEST)
+    return error_reply(NotFound(_NO_ROUTE).with_code(ErrorCode.UNKNOWN_ROUTE)) if _prints(path) else _INVALID_PATH
 
 
 def _path_of_url(target: str) -> str:

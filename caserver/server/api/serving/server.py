@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from caserver.common.net.listening import OPENING_SECONDS, Address, Limits
 from caserver.common.net.unix_socket import UnixSocket
+from caserver.errors import ErrorCode
 from caserver.server.api.call import NodeView
 from caserver.server.api.http.front import Entrance, Front, bare_answer
 from caserver.server.api.http.origin import Hosts, Restrictions
@@ -75,7 +76,10 @@ class ApiServer:
         )
         self._front = Front(self._responder.begin, clock=node.clock, idle_seconds=idle_deadline)
         self._limits = Limits(
-            connections, connections_per_client, opening_deadline, bare_answer(HTTPStatus.SERVICE_UNAVAILABLE)
+            connections,
+            connections_per_client,
+            opening_deadline,
+            bare_answer(HTTPStatus.SERVICE_UNAVAILABLE, ErrorCode.UNAVAILABLE),
         )
         self._entrances: list[Entrance] = []
 

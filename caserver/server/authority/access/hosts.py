@@ -13,7 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.text.fields import format_go_duration
-from caserver.errors import InvalidRequest, PermissionDenied, Unavailable
+from caserver.errors import ErrorCode, InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.server.acl.binding_rules import SERVICE_NAME
@@ -135,7 +135,10 @@ class Hosts:
             former = new or self._former(state, caller, request, credential, proved_at)
         except NotVerified as exc:
             refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
-            raise (PermissionDenied(f"{refusal.detail}: {exc}") if isinstance(exc, Untimely) else refusal) from None
+            if isinstance(exc, Untimely):
+                explained = PermissionDenied(f"{refusal.detail}: {exc}")
+                raise explained.with_code(ErrorCode.UNTIMELY_PROOF, next_proof=str(exc.wanted)) from None
+            raise refusal from None
         host = former if former.uses is UNSET else member_of(former, credential, now)
         host = replace(host, credential=credential, expires_at=None, proved_at=proved_at, kept_until=UNSET)
         if state.level >= NAMES_LEVEL:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from caserver.common.text.fields import Secret
-from caserver.errors import PermissionDenied
+from caserver.errors import ErrorCode, PermissionDenied
 from caserver.pki.jws import ALGORITHMS, NotVerified, key_id, unverified, verified
 from caserver.server.acl.auth_methods import check_claims, static_keys, values_of
 from caserver.server.acl.binding_rules import services_of
@@ -98,9 +98,9 @@ class JWTCheck:
     def refusal(self, caller: Caller, name: str, cause: NotVerified) -> PermissionDenied:
         """Record why a JWT was refused, and return the error for its sender."""
         refusal = refused_login(self._gate, caller, needs=name, reason=f"the JWT was refused: {cause}")
-        return (
-            PermissionDenied(f"{DENIED}: the login was refused: {cause}") if isinstance(cause, Explained) else refusal
-        )
+        if isinstance(cause, Explained):
+            return PermissionDenied(f"{DENIED}: the login was refused: {cause}").with_code(ErrorCode.LOGIN_REFUSED)
+        return refusal
 
 
 def _text(jwt: Secret) -> str:

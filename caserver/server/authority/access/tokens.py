@@ -15,12 +15,13 @@ from caserver.common.text.fields import Secret, format_go_duration
 from caserver.errors import (
     ACLDisabled,
     Conflict,
+    ErrorCode,
     InvalidRequest,
     NotFound,
     PermissionDenied,
 )
 from caserver.server.acl.binding_rules import SERVICE_NAME
-from caserver.server.acl.gate import SHA256_LEVEL, UNKNOWN_TOKEN, Gate, TokenHasher, recorded
+from caserver.server.acl.gate import SHA256_LEVEL, Gate, TokenHasher, recorded, unknown_token
 from caserver.server.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.authority.access.acl_writes import ACLWrites
@@ -233,9 +234,11 @@ class Tokens:
         if lost:
             given = self._reset.read()
             if not given:
-                raise PermissionDenied(f"Permission denied: ACL bootstrap no longer allowed (reset index: {lost})")
+                text = f"Permission denied: ACL bootstrap no longer allowed (reset index: {lost})"
+                raise PermissionDenied(text).with_code(ErrorCode.BOOTSTRAP_DONE, reset_index=str(lost))
             if given != lost:
-                raise InvalidRequest(f"Invalid bootstrap reset index (specified {given}, reset index: {lost})")
+                text = f"Invalid bootstrap reset index (specified {given}, reset index: {lost})"
+                raise InvalidRequest(text).with_code(ErrorCode.WRONG_RESET_INDEX, reset_index=str(lost))
         if self._secret is not None and not self._secret.is_shown(state, caller.token):
             raise PermissionDenied(SECRET_MISSING)
         if lost:
@@ -296,7 +299,7 @@ class Tokens:
     def _clone_token(self, state: CAState, caller: Caller, request: CloneToken) -> ACLCommand:
         source = self._live(state, request.source_id)
         if source is None:
-            raise PermissionDenied(UNKNOWN_TOKEN)
+            raise unknown_token()
         if source.auth_method:
             raise InvalidRequest("Cannot clone a token created from an auth method")
         self._check_new(state, request.accessor_id, request.secret)

@@ -129,7 +129,7 @@ async def test_a_bug_in_the_check_of_a_csr_does_not_affect_other_clients() -> No
         wanted = [(csr_for(each), Terms()) for each in ("odd", "web")]
         first, second = await sign(wanted, authorize=[fails, lambda _: ("client", "")])
 
-    assert first == Failure("CaserverError", "internal error")
+    assert first == Failure("CaserverError", "internal error", code="Other")
     assert isinstance(second, IssuedLeaf)
 
 
@@ -149,7 +149,9 @@ async def test_the_rate_limit_counts_each_csr() -> None:
         results = await results_of(node, *[csr] * 5)
         assert [isinstance(result, IssuedLeaf) for result in results] == [True, True, False, False, False]
         refused = results[4]
-        assert refused == Failure(kind="RateLimited", detail="Rate limit reached, try again later", retry_after=0.5)
+        assert refused == Failure(
+            kind="RateLimited", detail="Rate limit reached, try again later", retry_after=0.5, code="RateLimited"
+        )
         await node.clock.advance(0.5)
         assert [isinstance(result, IssuedLeaf) for result in await results_of(node, csr, csr)] == [True, False]
 
