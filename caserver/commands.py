@@ -75,8 +75,8 @@ ROWS = (
     Row("review", "operator review", "access.review", frozen="review"),
     *_kept("storage.commands", "audit verify", needs=System.UNIX),
     # Leaves and JWT-SVIDs
-    Row("cert", "connect ca leaf", "ca.connect_ca"),
-    Row("sign", "connect ca sign", "ca.connect_ca"),
+    Row("cert", "connect ca leaf", "ca.connect_ca", frozen="leaves"),
+    Row("sign", "connect ca sign", "ca.connect_ca", frozen="leaves"),
     Row("jwt", "connect ca jwt", "ca.jwts"),
     *_family("jwt-issuer", "connect ca jwt-issuer", "ca.jwts", "status enable disable rotate"),
     # Roots and the settings of the CA
@@ -135,9 +135,9 @@ ROWS = (
     *_kept("access.login", "login", needs=System.UNIX),
     *_kept("access.login", "logout"),
     # Servers and their data
-    Row("backup", "snapshot save", "storage.snapshot", needs=System.UNIX),
+    Row("backup", "snapshot save", "storage.snapshot", needs=System.UNIX, frozen="snapshot"),
     Row("backup inspect", "snapshot inspect", "storage.snapshot"),
-    Row("restore", "snapshot restore", "storage.snapshot"),
+    Row("restore", "snapshot restore", "storage.snapshot", frozen="snapshot"),
     Row("cluster", "operator raft list-peers", "cluster.operator", is_listing=True, frozen="raft"),
     Row("cluster add", "operator raft add-peer", "cluster.operator"),
     Row("cluster remove", "operator raft remove-peer", "cluster.operator"),
@@ -145,7 +145,7 @@ ROWS = (
     Row("cluster limits", "operator autopilot get-config", "cluster.operator", is_listing=True),
     Row("cluster https-ca", "operator keyring https-ca", "cluster.keyring", frozen="https_ca"),
     Row("secret", "operator keyring status", "cluster.keyring", is_listing=True),
-    *_family("secret", "operator keyring", "secret.commands", "change", needs=System.UNIX),
+    *_family("secret", "operator keyring", "secret.commands", "change", needs=System.UNIX, frozen="secret"),
     *_family("secret", "operator keyring", "secret.commands", "set", needs=System.LINUX),
     Row("secret import", "", "secret.commands", needs=System.UNIX),
     Row("secret seal", "", "secret.commands", needs=System.UNIX),

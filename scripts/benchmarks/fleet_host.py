@@ -31,11 +31,12 @@ from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.chains import Anchors, shortened
 from caserver.client.model.clocks import Now
 from caserver.client.model.leaves import Service, failed
+from caserver.common import holder_times
 from caserver.common.backoff import Backoff
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.common.former_sentences.errors import code_of_answer
 from caserver.common.key_types import PrivateKey
-from caserver.host.workload import commands, join_attempts
+from caserver.host.workload import join_attempts
 from caserver.pki import effect_report
 from caserver.pki.csr import make_csr
 from caserver.pki.host_proof import make_proof
@@ -269,7 +270,7 @@ class Host:
                 if self._order_at - time.monotonic() <= reports.SOON:  # the command waits for that leaf
                     continue
                 await asyncio.sleep(max(free_at - time.monotonic(), 0.0) + _COMMAND_TIME)
-                loaded, free_at = _files(self._leaf, self._body), time.monotonic() + commands.PAUSE
+                loaded, free_at = _files(self._leaf, self._body), time.monotonic() + holder_times.PAUSE
             leaf, is_last = self._leaf, len(_shown(self._body).roots) == 1
             if loaded is not None and leaf.root == self._active and (loaded, self._reports) != reported:
                 reported = loaded, await self._report(loaded, reported[1] if reported else "")

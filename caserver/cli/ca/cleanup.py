@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Final
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, show_list
 from caserver.cli.printers.output import format_flag, show
+from caserver.cli.printers.references import command_name, translated
 
-_PATH = "/v1/connect/ca/cleanup"
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Cleanup, Cleanups
+
 _NONE = "No cleanup is pending."
+_PLACE: Final = ("ID", "Provider", "Address", "Namespace", "Path")
 _NOT_TRIED = "the leader has not tried it yet"
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document = API(parsed, environ).get("Error listing the cleanups", _PATH)
+    document = API(parsed, environ).ask(Action("list the cleanups"), routes.GET_CA_CLEANUP)
     show_list(parsed, document, lambda found: "\n".join(map(_shown, found.get("Cleanups") or ())) or _NONE, _listing)
 
 
-def _listing(document: Any) -> Listing:
+def _listing(document: Cleanups) -> Listing:
     rows = by_name(
         (each["ID"], each["Provider"], each.get("Path") or "", each.get("Reason") or _NOT_TRIED)
         for each in document.get("Cleanups") or ()
@@ -29,8 +35,8 @@ def _listing(document: Any) -> Listing:
     return Listing(("ID", "Provider", "Path", "Reason"), rows, _NONE, notes, prose=("Reason",))
 
 
-def _shown(cleanup: Mapping[str, Any]) -> str:
-    rows = [(name, cleanup.get(name)) for name in ("ID", "Provider", "Address", "Namespace", "Path")]
+def _shown(cleanup: Cleanup) -> str:
+    rows: list[tuple[str, str | None]] = [(name, cleanup.get(name)) for name in _PLACE]
     rows += [("Left", each) for each in cleanup.get("Left") or ("nothing known at the provider",)]
     rows += [("Not Before", cleanup.get("NotBefore"))]
     rows += [("Reason", cleanup.get("Reason") or _NOT_TRIED)]
@@ -40,15 +46,21 @@ def _shown(cleanup: Mapping[str, Any]) -> str:
 
 def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len(parsed.arguments) != 1:
-        raise UsageError("name one cleanup: caserver connect ca cleanup forget <id>")
-    cleanup_id, api, failure = parsed.arguments[0], API(parsed, environ), "Error abandoning the cleanup"
-    listed = api.get(failure, _PATH).get("Cleanups") or []
-    api.call(failure, "PUT", f"{_PATH}/forget", query={"id": cleanup_id})
-    found = next((each for each in listed if each.get("ID") == cleanup_id), {"ID": cleanup_id})
-    leftovers = (
-        f"\nThese leftovers may still exist; remove them yourself:\n\n{_shown(found)}" if found.get("Left") else ""
-    )
-    show(parsed, found, lambda _: f"Abandoned: {cleanup_id}{leftovers}")
+        raise UsageError(f"name one cleanup: {command_name('cleanups forget')} <id>")
+    (cleanup_id,) = parsed.arguments
+    api = API(parsed, environ)
+    action = Action("abandon the cleanup")
+    listed = api.ask(action, routes.GET_CA_CLEANUP).get("Cleanups") or []
+    api.send(action, routes.PUT_CA_CLEANUP_FORGET, query={"id": cleanup_id})
+    found = next((cleanup for cleanup in listed if cleanup.get("ID") == cleanup_id), None)
+    show(parsed, found or {"ID": cleanup_id}, lambda _: f"Abandoned: {cleanup_id}{_leftovers(found)}")
+
+
+def _leftovers(cleanup: Cleanup | None) -> str:
+    if not (cleanup and cleanup.get("Left")):
+        return ""
+    rows = _shown({**cleanup, "Reason": translated(cleanup.get("Reason") or "")})
+    return f"\nThese leftovers may still exist; remove them yourself:\n\n{rows}"
 
 
 COMMANDS = (

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING
 
 from caserver.cli.ca.leaf_output import write_leaf
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.frame.style import is_released
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, show_list
 from caserver.cli.printers.output import as_json, emit, escaped, format_flag, left, say, server_now, table
+from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import show_data
 from caserver.client import Answer
 from caserver.common.text import pem
@@ -24,6 +25,9 @@ from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.pki.dns_names import is_label
+
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Leaf, Root, Roots, SignRequest
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.
@@ -37,11 +41,13 @@ TOP_LEVEL: Mapping[str, object] = {
 _BY_HAND = "\nNothing renews this leaf. After a change of the root, `rotate -wait` and `revoke` wait until you repeat this command."
 FORCE = "ForceWithoutCrossSigning"
 
+LeafPrinter = Callable[[Parsed, "Leaf", Answer], None]
+
 
 def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document = API(parsed, environ).get("Error querying CA configuration", CONFIGURATION)
+    document = API(parsed, environ).ask(Action("read CA configuration"), routes.GET_CA_CONFIGURATION)
     # Without ForceWithoutCrossSigning, like Consul's client: it is for one rotation, not for the next `set-config`.
-    emit(as_json({key: document.get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
+    emit(as_json({key: dict(document).get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
 
 
 def text_of(name: str, what: str, *, may_be_der: bool = False) -> str:
@@ -50,23 +56,24 @@ def text_of(name: str, what: str, *, may_be_der: bool = False) -> str:
         return read_text(Path(name), may_be_der=may_be_der)
     except Unreadable as exc:
         if exc.errno is None:
-            raise CommandFailed(f"Error parsing {what}: {exc}") from exc
+            raise ActionFailed(Action("parse {what}", what=what), exc) from exc
         remedy = "\nTo read standard input, name the file /dev/stdin" if name == "-" else ""
+        reason = f"{str(exc.strerror).lower()}{remedy}"
         raise CommandFailed(
-            f"Error reading {what}: open {name}: {str(exc.strerror).lower()}{remedy}"
-        ) from exc  # as Consul
+            Phrase("Cannot read {what}: {file}: {reason}", what=what, file=name, reason=reason)
+        ) from exc
 
 
 def _roots(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    answer = API(parsed, environ).call("Error querying CA roots", "GET", "/v1/connect/ca/roots")
-    document = answer.json()
+    answer = API(parsed, environ).send(Action("read CA roots"), routes.GET_CA_ROOTS)
+    document = routes.GET_CA_ROOTS.decode(answer)
     if parsed.text("format") == "pem":
         emit("".join(_ended(root["RootCert"]) for root in document.get("Roots") or ()))
     else:
         show_list(parsed, document, lambda _: _root_table(document, answer), lambda found: _listing(found, answer))
 
 
-def _listing(document: Any, answer: Answer) -> Listing:
+def _listing(document: Roots, answer: Answer) -> Listing:
     now, roots = server_now(answer.headers), document.get("Roots") or ()
     rows = [
         (
@@ -91,7 +98,7 @@ def _listing(document: Any, answer: Answer) -> Listing:
     )
 
 
-def _root_table(document: Any, answer: Answer) -> str:
+def _root_table(document: Roots, answer: Answer) -> str:
     now = server_now(answer.headers)
     rows = [["ID", "Active", "Key", "Not After", "Left", "Cross-signed"]]
     roots = sorted(document.get("Roots") or (), key=lambda each: not each.get("Active"))
@@ -105,55 +112,82 @@ def _root_table(document: Any, answer: Answer) -> str:
     return f"Trust domain: {escaped(document.get('TrustDomain', ''))}\n\n{table(rows)}"
 
 
-def _own_intermediates(root: Any) -> list[str]:
+def _own_intermediates(root: Root) -> list[str]:
     """Return the certificates below a root. They come before the first cross-signed one, which has the key of the root."""
-    if not root.get("IntermediateCerts"):
+    intermediates = root.get("IntermediateCerts")
+    if not intermediates:
         return []
     from caserver.pki.outline import outline  # noqa: PLC0415 - the daily commands here need no certificate library
 
     try:
         key = outline(root["RootCert"]).public_key
-        return list(takewhile(lambda each: outline(each).public_key != key, root["IntermediateCerts"]))
+        return list(takewhile(lambda each: outline(each).public_key != key, intermediates))
     except ValueError:
         return []
 
 
-def _leaf(parsed: Parsed, environ: Mapping[str, str]) -> None:
+def get_leaf(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter) -> None:
+    """Get the leaf and the key of a service."""
     if len(parsed.arguments) != 1:
-        raise UsageError("name one service: caserver connect ca leaf <service>")
-    path = f"/v1/agent/connect/ca/leaf/{quote(parsed.arguments[0], safe='')}"
-    _show_leaf(parsed, API(parsed, environ).call("Error getting the leaf certificate", "GET", path))
+        raise UsageError(f"name one service: {command_name('cert')} <service>")
+    route = routes.GET_AGENT_CA_LEAF_BY_SERVICE.of(parsed.arguments[0])
+    answer = API(parsed, environ).send(Action("get the leaf certificate"), route)
+    leaf = route.decode(answer)
+    _save(parsed, leaf)
+    printer(parsed, leaf, answer)
 
 
-def _sign(parsed: Parsed, environ: Mapping[str, str]) -> None:
+def sign(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter) -> None:
+    """Get a leaf for the CSR in a file."""
     name = parsed.text("csr-file") or (parsed.arguments[0] if parsed.arguments else "")
     if not name:
-        raise UsageError("The -csr-file flag is required")
+        raise UsageError(Phrase("The flag -csr-file is missing"))
     if len({*parsed.arguments, name} - {"true"}) > 1:  # as in `-stale true`
         raise UsageError("give one CSR; run the command once for each file")
     try:  # a private key in the same file must not be sent
         csr = pem.only(text_of(name, "CSR file", may_be_der=True), pem.REQUEST_LABELS, "CSR").pem
     except ValueError as exc:
-        raise CommandFailed(f"Error reading CSR file: {name}: {exc}; give one CSR in PEM") from exc
-    terms = {member: parsed.text(member.lower()) for member in ("Service", "TTL") if member.lower() in parsed.given}
-    failure, body = "Error signing the certificate request", json.dumps({"CSR": csr, **terms}) if terms else csr
-    _show_leaf(parsed, API(parsed, environ).call(failure, "PUT", "/v1/connect/ca/sign", body=body.encode()))
+        raise ActionFailed(Action("read CSR file"), f"{name}: {exc}; give one CSR in PEM") from exc
+    request: SignRequest = {"CSR": csr}
+    if "service" in parsed.given:
+        request["Service"] = parsed.text("service")
+    if "ttl" in parsed.given:
+        request["TTL"] = parsed.text("ttl")
+    route = routes.PUT_CA_SIGN
+    body = route.encode(request) if len(request) > 1 else csr.encode()
+    answer = API(parsed, environ).call(Action("sign the certificate request"), route.method, route.path, body=body)
+    leaf = route.decode(answer)
+    if isinstance(leaf, list):
+        raise CommandFailed("The server has answered one CSR with a list; check the address of the server")
+    _save(parsed, leaf)
+    printer(parsed, leaf, answer)
 
 
-def _show_leaf(parsed: Parsed, answer: Answer) -> None:
-    """Write the certificate and key to files if the flags name any, and print the leaf."""
-    document = answer.json()
-    certificate, key = _ended(document.get("CertPEM", "")), _ended(document.get("PrivateKeyPEM", ""))
+def _pems(leaf: Leaf) -> tuple[str, str]:
+    """Return the certificate with its chain, and the private key. The leaf of a CSR has no key."""
+    return _ended(leaf.get("CertPEM", "")), _ended(leaf.get("PrivateKeyPEM", ""))
+
+
+def _save(parsed: Parsed, leaf: Leaf) -> None:
+    certificate, key = _pems(leaf)
     write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
+
+
+def print_leaf(parsed: Parsed, leaf: Leaf, answer: Answer) -> None:
+    """Print a leaf as a table, as JSON or in PEM."""
     if parsed.text("format") == "pem":
-        emit(certificate + key)
+        emit("".join(_pems(leaf)))
     else:
-        show_data(parsed, document, lambda _: _leaf_table(document, answer))
-    if parsed.text("format") == "table" and not is_released():
-        say(f"\n{_files_text(parsed, document)}")
+        show_data(parsed, leaf, lambda _: _leaf_table(leaf, answer))
 
 
-def _files_text(parsed: Parsed, leaf: Any) -> str:
+def _print_with_advice(parsed: Parsed, leaf: Leaf, answer: Answer) -> None:
+    print_leaf(parsed, leaf, answer)
+    if parsed.text("format") == "table":
+        say(f"\n{_files_text(parsed, leaf)}")
+
+
+def _files_text(parsed: Parsed, leaf: Leaf) -> str:
     """Say which files were written, or how to get some. Also say that nothing renews this leaf."""
     files = {"certificate": parsed.text("cert-out"), "private key": parsed.text("key-out")}
     if saved := [f"the {what} to {file}" for what, file in files.items() if file]:
@@ -163,7 +197,7 @@ def _files_text(parsed: Parsed, leaf: Any) -> str:
     return f"No file was written. To save the files, repeat the command with: {flags}{_BY_HAND}"
 
 
-def _leaf_table(document: Any, answer: Answer) -> str:
+def _leaf_table(document: Leaf, answer: Answer) -> str:
     not_after, count = str(document.get("ValidBefore", "")), document.get("CertPEM", "").count("BEGIN CERTIFICATE")
     rows = [
         ["Service", str(document.get("Service", ""))],
@@ -199,6 +233,48 @@ def _ended(pem: str) -> str:
 _FORMAT = format_flag("table", "json", "pem")
 _CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placeholder="file", kind=Kind.WRITE)
 
+CERT = Command(
+    words="cert",
+    usage="[options] <service>",
+    arguments=Kind.SERVICE,
+    description="Get the certificate and private key of a service.\n\n"
+    "The files replace a former leaf and its key. Anything else there is renamed to FILE.kept-1, with a warning.",
+    example="caserver cert web -cert-out=web.crt -key-out=web.key",
+    subject=Subject(
+        "SERVICE", "the name of the service", see="`caserver services` lists the services and their certificates."
+    ),
+    flags=api_flags(
+        _FORMAT,
+        _CERT_OUT,
+        Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file", kind=Kind.WRITE),
+    ),
+    run=partial(get_leaf, printer=_print_with_advice),
+)
+SIGN = Command(
+    words="sign",
+    usage="[options] [FILE]",
+    arguments=Kind.READ,
+    description="Sign a certificate signing request (CSR). FILE is the request. The private key stays where it was created.",
+    example="caserver sign web.csr -cert-out=web.crt",
+    flags=api_flags(
+        Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file", kind=Kind.READ),
+        Flag(
+            "service",
+            "Service of the leaf. The request then needs no names.",
+            placeholder="name",
+            kind=Kind.SERVICE,
+        ),
+        Flag(
+            "ttl",
+            "Shorter lifetime than the service has: at least 10m.",
+            placeholder="duration",
+            kind=Kind.DURATION,
+        ),
+        _FORMAT,
+        _CERT_OUT,
+    ),
+    run=partial(sign, printer=_print_with_advice),
+)
 COMMANDS = (
     Command(
         words="config",
@@ -214,48 +290,6 @@ COMMANDS = (
         flags=api_flags(DETAILED, _FORMAT),
         run=_roots,
     ),
-    Command(
-        words="cert",
-        usage="[options] <service>",
-        arguments=Kind.SERVICE,
-        description="Get the certificate and private key of a service.\n\n"
-        "The files replace a former leaf and its key. Anything else there is renamed to FILE.kept-1, with a warning.",
-        example="caserver cert web -cert-out=web.crt -key-out=web.key",
-        subject=Subject(
-            "SERVICE", "the name of the service", see="`caserver services` lists the services and their certificates."
-        ),
-        flags=api_flags(
-            _FORMAT,
-            _CERT_OUT,
-            Flag(
-                "key-out", "File for the private key; only its owner can read it.", placeholder="file", kind=Kind.WRITE
-            ),
-        ),
-        run=_leaf,
-    ),
-    Command(
-        words="sign",
-        usage="[options] [FILE]",
-        arguments=Kind.READ,
-        description="Sign a certificate signing request (CSR). FILE is the request. The private key stays where it was created.",
-        example="caserver sign web.csr -cert-out=web.crt",
-        flags=api_flags(
-            Flag("csr-file", "The certificate signing request, in PEM.", placeholder="file", kind=Kind.READ),
-            Flag(
-                "service",
-                "Service of the leaf. The request then needs no names.",
-                placeholder="name",
-                kind=Kind.SERVICE,
-            ),
-            Flag(
-                "ttl",
-                "Shorter lifetime than the service has: at least 10m.",
-                placeholder="duration",
-                kind=Kind.DURATION,
-            ),
-            _FORMAT,
-            _CERT_OUT,
-        ),
-        run=_sign,
-    ),
+    CERT,
+    SIGN,
 )

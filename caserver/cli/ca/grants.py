@@ -4,51 +4,59 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING
 
 from caserver.cli.ca.consent import CONSENT, Waiting, consent_query
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
 from caserver.cli.frame.names import given_names, name_flags
-from caserver.cli.frame.style import is_released
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn
+from caserver.cli.printers.references import translated
 
-_FAILURE = "Error changing the service"
+if TYPE_CHECKING:
+    from caserver.common.answers.grants import GrantChange, GrantResult, ServiceGrant, ServiceGrants
+
+_CHANGE = Action("change the service")
 _HEADINGS = ("Service", "Lifetime", "Granted Names")
 _DEFAULT = "default"  # as -key-type
 _FORMAT = format_flag("text", "json")
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document = given_names(parsed) | ({"TTL": parsed.text("ttl")} if "ttl" in parsed.given else {})
+    document: GrantChange = {**given_names(parsed)}
+    if "ttl" in parsed.given:
+        document["TTL"] = parsed.text("ttl")
     if "key-type" in parsed.given:
         if not (key_type := parsed.text("key-type")):  # perhaps an empty variable of a script
             raise UsageError(f"-key-type has an empty value; for the type of all services, give -key-type={_DEFAULT}")
         document["KeyType"] = "" if key_type == _DEFAULT else key_type
-    path, body = _path(parsed), json.dumps(document).encode()
+    route = routes.PUT_CA_SERVICE_BY_SERVICE.of(_service(parsed))
     if not document:
-        raise UsageError("give -dns, -ip or -ttl" if is_released() else "give -dns, -ip, -ttl or -key-type")
-    waiting = Waiting(parsed, body.decode())
+        raise UsageError(Phrase("give -dns, -ip, -ttl or -key-type"))
+    waiting = Waiting(parsed, json.dumps(document))
     api = API(parsed, environ, read_timeout=waiting.read_timeout)
     with waiting.notice():
-        result = api.call(_FAILURE, "PUT", path, query=_plan(parsed), body=body).json()
+        result = api.ask(_CHANGE, route, query=_plan(parsed), body=document)
     _report(parsed, result, f"{_table([result['Grant']])}\n")
 
 
 def _delete(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    result = API(parsed, environ).call(_FAILURE, "DELETE", _path(parsed), query=_plan(parsed)).json()
+    result = API(parsed, environ).ask(
+        _CHANGE, routes.DELETE_CA_SERVICE_BY_SERVICE.of(_service(parsed)), query=_plan(parsed)
+    )
     _report(parsed, result, f"{_table([result['Grant']])}\n")
 
 
 def _renew(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {"service": _service(parsed), **_plan(parsed)}
-    _report(parsed, API(parsed, environ).call(_FAILURE, "PUT", "/v1/connect/ca/renew", query=query).json())
+    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_RENEW, query=query))
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document = API(parsed, environ).get("Error listing the services", "/v1/connect/ca/services")
+    document = API(parsed, environ).ask(Action("list the services"), routes.GET_CA_SERVICES)
     show_list(
         parsed,
         document,
@@ -56,7 +64,7 @@ def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
         _listing,
     )
     for each in escaped(document["Omitted"]):
-        complain(f"Warning: leaves lack a granted name: {each}")
+        complain(f"Warning: leaves lack a granted name: {translated(each)}")
 
 
 def _service(parsed: Parsed) -> str:
@@ -65,39 +73,35 @@ def _service(parsed: Parsed) -> str:
     return parsed.arguments[0]
 
 
-def _path(parsed: Parsed) -> str:
-    return f"/v1/connect/ca/service/{quote(_service(parsed), safe='', errors='surrogateescape')}"
-
-
 def _plan(parsed: Parsed) -> dict[str, str]:
     return consent_query(parsed) | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
 
 
-def _report(parsed: Parsed, result: Any, heading: str = "") -> None:
+def _report(parsed: Parsed, result: GrantResult, heading: str = "") -> None:
     ending = ["This is a dry run: nothing was changed."] if parsed.switch(DRY_RUN.name) else []
-    show(parsed, result, lambda found: heading + "\n".join([*found["Effects"], *ending]))
+    show(parsed, result, lambda found: heading + "\n".join([*map(translated, found["Effects"]), *ending]))
     warn(result["Warnings"])
 
 
-def _table(grants: Sequence[Any]) -> str:
+def _table(grants: Sequence[ServiceGrant]) -> str:
     headings, rows = _columns(grants)
     return table([headings, *rows])
 
 
-def _columns(grants: Sequence[Any]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
+def _columns(grants: Sequence[ServiceGrant]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
     """Return headings and rows. The key type has a column only if a service has one."""
     if not any("KeyType" in each for each in grants):
         return _HEADINGS, [*map(_row, grants)]
     return (*_HEADINGS, "Key Type"), [(*_row(each), each.get("KeyType", "LeafKeyType")) for each in grants]
 
 
-def _listing(document: Any) -> Listing:
+def _listing(document: ServiceGrants) -> Listing:
     empty = "No service has names or a lifetime of its own. Grant them with: caserver services set SERVICE -dns=NAME"
     headings, rows = _columns(document["Services"])
     return Listing(headings, by_name(rows), empty)
 
 
-def _row(grant: Any) -> tuple[str, ...]:
+def _row(grant: ServiceGrant) -> tuple[str, ...]:
     return (
         grant["Service"],
         grant["TTL"] or "LeafCertTTL",

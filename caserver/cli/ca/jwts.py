@@ -5,19 +5,23 @@ from __future__ import annotations
 import json
 from base64 import urlsafe_b64decode
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.printers.output import format_flag, table, warn
 from caserver.cli.printers.results import show_data
 from caserver.pki import cloud_limits
 
-_ISSUER = "/v1/connect/ca/jwt-issuer"
-_FAILURE = "Error changing the issuer"
+if TYPE_CHECKING:
+    from caserver.common.answers.jwts import JWT, Issuer, IssuerChange
+
+_CHANGE = Action("change the issuer")
 _FORMAT = format_flag("text", "json")
-_SETTINGS = {"url": "URL", "ttl": "TTL", "algorithm": "Algorithm", "rotation-period": "RotationPeriod"}
+_ALGORITHMS: Final = ("ES256", "RS256")
 _NONE = "none"
 
 
@@ -27,12 +31,15 @@ def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if not (audiences := parsed.texts("audience")):
         raise UsageError("name the receiver of the token with -audience")
     body = json.dumps({"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None})
-    answer = API(parsed, environ).call("Error getting the token", "PUT", "/v1/connect/ca/jwt", body=body.encode())
-    show_data(parsed, answer.json(), lambda found: str(found["Token"]))
-    warn([*_cloud_warnings(answer.json(), audiences)])
+    route = routes.PUT_CA_JWT
+    signed = route.decode(
+        API(parsed, environ).call(Action("get the token"), route.method, route.path, body=body.encode())
+    )
+    show_data(parsed, signed, lambda found: found["Token"])
+    warn([*_cloud_warnings(signed, audiences)])
 
 
-def _cloud_warnings(signed: Any, audiences: Sequence[str]) -> Iterator[str]:
+def _cloud_warnings(signed: JWT, audiences: Sequence[str]) -> Iterator[str]:
     """Yield the limits that a token exceeds, if it has the usual audience of a cloud."""
     header, claims = (json.loads(urlsafe_b64decode(f"{each}==")) for each in signed["Token"].split(".")[:2])
     if "sts.amazonaws.com" in audiences and urlsplit(claims.get("iss", "")).port:
@@ -45,34 +52,47 @@ def _cloud_warnings(signed: Any, audiences: Sequence[str]) -> Iterator[str]:
 
 
 def _enable(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document = {name: parsed.text(flag) for flag, name in _SETTINGS.items() if flag in parsed.given}
-    if document.get("Algorithm", "ES256") not in ("ES256", "RS256"):
-        raise UsageError(f'invalid value "{document["Algorithm"]}" for -algorithm: use ES256 or RS256')
-    if document.get("URL") == "":  # perhaps an empty variable of a script
+    change: IssuerChange = {}
+    url = parsed.text("url")
+    if url:
+        change["URL"] = "" if url == _NONE else url
+    if "ttl" in parsed.given:
+        change["TTL"] = parsed.text("ttl")
+    if "algorithm" in parsed.given:
+        change["Algorithm"] = _algorithm(parsed.text("algorithm"))
+    if "rotation-period" in parsed.given:
+        change["RotationPeriod"] = parsed.text("rotation-period")
+    if "url" in parsed.given and not url:  # perhaps an empty variable of a script
         raise UsageError(f"-url is empty; to remove the URL, give -url={_NONE}")
-    document |= {"URL": ""} if document.get("URL") == _NONE else {}
-    _report(parsed, API(parsed, environ).call(_FAILURE, "PUT", _ISSUER, body=json.dumps(document).encode()).json())
+    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_JWT_ISSUER, body=change))
+
+
+def _algorithm(given: str) -> Literal["ES256", "RS256"]:
+    for algorithm in _ALGORITHMS:
+        if given == algorithm:
+            return algorithm
+    raise UsageError(f'invalid value "{given}" for -algorithm: use ES256 or RS256')
 
 
 def _disable(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    _report(parsed, API(parsed, environ).call(_FAILURE, "DELETE", _ISSUER).json())
+    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.DELETE_CA_JWT_ISSUER))
 
 
 def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {"force": "true"} if parsed.switch("force") else {}
-    _report(parsed, API(parsed, environ).call(_FAILURE, "PUT", f"{_ISSUER}/rotate", query=query).json())
+    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_JWT_ISSUER_ROTATE, query=query))
 
 
 def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    _report(parsed, API(parsed, environ).get("Error reading the issuer", _ISSUER))
+    _report(parsed, API(parsed, environ).ask(Action("read the issuer"), routes.GET_CA_JWT_ISSUER))
 
 
-def _report(parsed: Parsed, issuer: Any) -> None:
+def _report(parsed: Parsed, issuer: Issuer) -> None:
     show_data(parsed, issuer, _text)
     warn(issuer["Warnings"])
 
 
-def _text(issuer: Any) -> str:
+def _text(issuer: Issuer) -> str:
     if not issuer["Enabled"]:
         return "JWT-SVIDs are off."
     settings = [

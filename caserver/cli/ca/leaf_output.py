@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from caserver.cli.files.out_files import output_file
+from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import CommandFailed
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
 from caserver.common.files import DRAFT, KEPT, IsOwn, read_regular
@@ -37,7 +38,7 @@ def write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> N
                 files.enter_context(output_file(Path(cert_out), is_own_certificate, mode=0o644)).write(certificate)
     except OSError as exc:
         name = str(exc.filename2 or exc.filename or key_out or cert_out).removesuffix(DRAFT)
-        raise CommandFailed(f"Error writing {name}: {exc.strerror}") from exc
+        raise ActionFailed(Action("write {name}", name=name), str(exc.strerror)) from exc
     if key_out:
         mark(Path(key_out), key)
     if cert_out:
@@ -57,7 +58,7 @@ def _needs_content_check(name: str, has_mark: IsOwn) -> bool:
 
 def _content_checks(cert_out: str, key_out: str, certificate: bytes, *, is_for_csr: bool) -> tuple[IsOwn, IsOwn]:
     """Return the checks that recognize a former certificate and a former key by their content."""
-    from caserver.client import leaf_files  # noqa: PLC0415 - loads slowly
+    from caserver.client import leaf_files  # noqa: PLC0415 - `cert` is a daily command, and rarely needs it
 
     leaves = [certificate]
     with suppress(OSError):  # the former leaf shows that the former key is its own

@@ -5,20 +5,25 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
-from typing import Any
-from urllib.parse import quote
+from functools import partial
+from typing import TYPE_CHECKING
 
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.partner_sources import source_lines
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
-from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.frame.failures import Action
+from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.printers.output import as_json, emit, format_flag, server_now, table, warn
+from caserver.cli.printers.references import translated
 from caserver.cli.printers.results import show_data
 from caserver.pki import omitted_roots
 
-_PARTNERS = "/v1/connect/ca/partners"
+if TYPE_CHECKING:
+    from caserver.common.answers.federation import Partner, PartnerChange, PartnerResult, Partners
+
 _FORMAT = format_flag("text", "json")
 _NONE = "none"
 _PROFILES = ("https_web", "https_spiffe", "file")
@@ -27,27 +32,14 @@ _FILES = {"bundle": "Bundle", "endpoint-ca": "EndpointCA"}
 
 
 def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    # Imported here because they load slowly.
-    from msgspec.structs import replace  # noqa: PLC0415
+    from caserver.cli.ca.partner_self import print_string  # noqa: PLC0415 - `partners` is a daily command
 
-    from caserver.common.join_string import is_server  # noqa: PLC0415
-    from caserver.pki.partner_string import parse_partner  # noqa: PLC0415
-
-    servers = tuple(parsed.texts("server"))
-    if wrong := [each for each in servers if not is_server(each)]:
-        raise UsageError(f'invalid -server "{wrong[0]}": give the host and port of HTTPS, such as ca.example.com:8501')
-    text = API(parsed, environ).get("Error reading the partner string", _PARTNERS)["String"]
-    if not text:
-        raise CommandFailed(
-            "This server has no HTTPS, so no partner can reach it\nSet tls { auto = true } on every server"
-        )
-    text = str(replace(parse_partner(text), servers=servers)) if servers else text
-    show_data(parsed, {"String": text}, lambda _: text)
+    print_string(parsed, environ)
 
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    answer = API(parsed, environ).call("Error reading the bundle", "GET", "/.well-known/spiffe-bundle")
-    emit(as_json(answer.json()))
+    answer = API(parsed, environ).send(Action("read the bundle"), routes.GET_WELL_KNOWN_SPIFFE_BUNDLE)
+    emit(as_json(routes.GET_WELL_KNOWN_SPIFFE_BUNDLE.decode(answer)))
     if omitted := answer.headers.get(omitted_roots.HEADER):
         warn([omitted_roots.omission(omitted.split(","))])
 
@@ -67,39 +59,47 @@ def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
             raise UsageError("this is no partner string; for a file, write @FILE")
         document["String"] = text_of(word[1:], "file") if word.startswith("@") else word
     document |= {"Services": _services(parsed), "Replace": parsed.switch("replace")}
-    answer = API(parsed, environ).call("Error adding the partner", "PUT", _PARTNERS, body=json.dumps(document).encode())
-    _report(parsed, answer.json())
+    route = routes.PUT_CA_PARTNERS
+    answer = API(parsed, environ).call(
+        Action("add the partner"), route.method, route.path, body=json.dumps(document).encode()
+    )
+    _report(parsed, route.decode(answer))
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if "service" not in parsed.given:
         raise UsageError("name the services that get the bundle with -service")
-    path, body = _path(parsed), json.dumps({"Services": _services(parsed)}).encode()
-    _report(
-        parsed, API(parsed, environ).call("Error changing the partner", "PUT", path, body=body).json(), _services_text
-    )
+    route = routes.PUT_CA_PARTNER_BY_DOMAIN.of(_domain(parsed))
+    change: PartnerChange = {"Services": _services(parsed) or []}
+    _report(parsed, API(parsed, environ).ask(Action("change the partner"), route, body=change), _services_text)
 
 
 def _remove(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    path = _path(parsed)
-    _report(parsed, API(parsed, environ).call("Error removing the partner", "DELETE", path).json())
+    route = routes.DELETE_CA_PARTNER_BY_DOMAIN.of(_domain(parsed))
+    _report(parsed, API(parsed, environ).ask(Action("remove the partner"), route))
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
     api = API(parsed, environ)
-
-    def as_text(found: Any) -> str:
-        if not found["Partners"]:
-            return "There is no partner."
-        sources = [(each["TrustDomain"], each) for each in found["Partners"]] + [("This cluster", _own(api, found))]
-        blocks = ("\n  ".join((f"{name}:", *source_lines(each))) for name, each in sources)
-        return "\n".join((_text(found["Partners"]).rstrip("\n"), "", *blocks))
-
-    answer = api.call("Error listing the partners", "GET", _PARTNERS)
-    show_list(parsed, answer.json(), as_text, lambda found: _listing(found["Partners"], server_now(answer.headers)))
+    answer = api.send(Action("list the partners"), routes.GET_CA_PARTNERS)
+    listed = routes.GET_CA_PARTNERS.decode(answer)
+    show_list(
+        parsed, listed, partial(_details, api), lambda found: _listing(found["Partners"], server_now(answer.headers))
+    )
 
 
-def _listing(partners: list[Any], now: datetime | None) -> Listing:
+def _details(api: API, listed: Partners) -> str:
+    if not listed["Partners"]:
+        return "There is no partner."
+    from caserver.cli.ca.partner_self import own_source_lines  # noqa: PLC0415 - as above
+
+    sources = [(partner["TrustDomain"], source_lines(partner)) for partner in listed["Partners"]]
+    sources.append(("This cluster", own_source_lines(api, listed["String"])))
+    blocks = ("\n  ".join((f"{name}:", *lines)) for name, lines in sources)
+    return "\n".join((_text(listed["Partners"]).rstrip("\n"), "", *blocks))
+
+
+def _listing(partners: list[Partner], now: datetime | None) -> Listing:
     rows = (
         (
             each["TrustDomain"],
@@ -110,7 +110,7 @@ def _listing(partners: list[Any], now: datetime | None) -> Listing:
         )
         for each in partners
     )
-    errors = [_problem(each) for each in partners if each["Error"]]
+    errors = [translated(_problem(each)) for each in partners if each["Error"]]
     return Listing(
         ("Trust Domain", "Services", "State", "Fetched", "Trusts Us"),
         by_name(rows),
@@ -120,26 +120,12 @@ def _listing(partners: list[Any], now: datetime | None) -> Listing:
     )
 
 
-def _trust(partner: Any) -> str:
+def _trust(partner: Partner) -> str:
     return ", ".join(partner["Behind"]) or {True: "yes", False: "no", None: "unknown"}[partner["TrustsUs"]]
 
 
-def _problem(partner: Any) -> str:
+def _problem(partner: Partner) -> str:
     return f"Problem of the last fetch from {partner['TrustDomain']}: {partner['Error']}"
-
-
-def _own(api: API, listed: Any) -> dict[str, Any]:
-    """Describe this cluster as its partners should see it."""
-    from caserver.pki.ca_list import fingerprint  # noqa: PLC0415 - as above
-    from caserver.pki.partner_string import parse_partner  # noqa: PLC0415
-
-    roots = api.get("Error reading the roots", "/v1/connect/ca/roots")["Roots"]
-    own = parse_partner(listed["String"]) if listed["String"] else None
-    return {
-        "URLs": [f"https://{each}" for each in own.servers] if own else [],
-        "Fingerprints": own.fingerprints if own else (),
-        "Roots": [fingerprint(each["RootCert"]) for each in roots],
-    }
 
 
 def _services(parsed: Parsed) -> list[str] | None:
@@ -151,23 +137,24 @@ def _services(parsed: Parsed) -> list[str] | None:
     return [] if names == [_NONE] else names or None
 
 
-def _path(parsed: Parsed) -> str:
+def _domain(parsed: Parsed) -> str:
     if len(parsed.arguments) != 1 or not parsed.arguments[0]:
         raise UsageError("name one trust domain")
-    domain = parsed.arguments[0].lower().removeprefix("spiffe://")
-    return f"/v1/connect/ca/partner/{quote(domain, safe='', errors='surrogateescape')}"
+    return parsed.arguments[0].lower().removeprefix("spiffe://")
 
 
-def _report(parsed: Parsed, result: Any, text: Callable[[Any], str] = lambda partner: _text([partner])) -> None:
+def _report(
+    parsed: Parsed, result: PartnerResult, text: Callable[[Partner], str] = lambda partner: _text([partner])
+) -> None:
     show_data(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
     warn(result["Warnings"])
 
 
-def _services_text(partner: Any) -> str:
+def _services_text(partner: Partner) -> str:
     return f"Services that get the bundle of {partner['TrustDomain']}: {', '.join(partner['Services']) or _NONE}"
 
 
-def _text(partners: Iterable[Any]) -> str:
+def _text(partners: Iterable[Partner]) -> str:
     rows, errors = [("Trust Domain", "Profile", "Roots", "JWT Keys", "Fetched", "Trusts Us", "Services")], ""
     for each in partners:
         counts = str(len(each["Roots"])), str(len(each["JWTKeyIDs"]))

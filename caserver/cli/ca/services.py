@@ -3,33 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Never
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import DRY_RUN, Command, Kind, Parsed, UsageError
 from caserver.cli.printers.output import format_flag
+from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import show_data
+
+if TYPE_CHECKING:
+    from caserver.common.answers.denials import Denial
 
 
 def _deny(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    show_data(
-        parsed, _changed(parsed, environ, "deny"), lambda found: _denied(found, planned=parsed.switch(DRY_RUN.name))
-    )
+    denial = _changed(parsed, environ, "services deny", routes.PUT_CA_DENY)
+    show_data(parsed, denial, lambda found: _denied(found, planned=parsed.switch(DRY_RUN.name)))
 
 
 def _allow(parsed: Parsed, environ: Mapping[str, str]) -> None:
     verb = "would get" if parsed.switch(DRY_RUN.name) else "gets"
-    show_data(parsed, _changed(parsed, environ, "allow"), lambda found: f"{found['Service']} {verb} new leaves again.")
+    denial = _changed(parsed, environ, "services allow", routes.PUT_CA_ALLOW)
+    show_data(parsed, denial, lambda found: f"{found['Service']} {verb} new leaves again.")
 
 
-def _changed(parsed: Parsed, environ: Mapping[str, str], verb: str) -> Any:
+def _changed(parsed: Parsed, environ: Mapping[str, str], command: str, route: Endpoint[Denial, Never]) -> Denial:
     if len(parsed.arguments) != 1:
-        raise UsageError(f"name one service: caserver connect ca {verb} <service>")
+        raise UsageError(f"name one service: {command_name(command)} <service>")
     query = {"service": parsed.arguments[0]} | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
-    return API(parsed, environ).call("Error changing the service", "PUT", f"/v1/connect/ca/{verb}", query=query).json()
+    return API(parsed, environ).ask(Action("change the service"), route, query=query)
 
 
-def _denied(document: Mapping[str, Any], *, planned: bool) -> str:
+def _denied(document: Denial, *, planned: bool) -> str:
     count, expires = document["Leaves"], document["LastLeafExpiresAt"]
     text = f"{document['Service']} {'would get' if planned else 'gets'} no new leaf.\n"
     if not count:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 from caserver.cli.files.seal_flags import SEAL_FLAGS
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import Parsed, UsageError
 from caserver.cli.printers.output import complain
 from caserver.common.settings.document import hcl_string
@@ -33,7 +34,7 @@ def command_in(
     try:
         words = command_of(parsed.text(name), lambda text: complain(f"Warning: -{name}: {text}"))
     except Misread as exc:
-        raise UsageError(f"-{name}: {exc}") from None
+        raise UsageError(f"-{name}: {worded(exc)}") from None
     if not words:  # an unset variable must not store the secret plain
         raise UsageError(f"-{name} has no command; {remedy}")
     return words

@@ -10,9 +10,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.files import places
 from caserver.cli.files.init_texts import FORMER, NEXT
+from caserver.cli.frame.failures import Action, worded
 from caserver.cli.frame.flags import CommandFailed
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
@@ -36,7 +38,7 @@ class ClusterKeys(NamedTuple):
 
 def cluster_keys(api: API) -> ClusterKeys:
     """Ask any server, also without a leader; CommandFailed."""
-    keyring = api.get("Error reading the keyring", "/v1/operator/keyring", stale="")
+    keyring = api.ask(Action("read the keyring"), routes.GET_OPERATOR_KEYRING, query={"stale": ""})
     lists = [node["Keys"] for node in keyring.get("Nodes", ()) if node.get("Keys")]
     if not lists:
         raise CommandFailed("no server has announced its keys yet; try again")
@@ -50,7 +52,7 @@ def _naming(source: object) -> Iterator[None]:
     try:
         yield
     except (ValueError, Corrupt) as exc:
-        raise CommandFailed(f"{source}: {exc}") from exc
+        raise CommandFailed(f"{source}: {worded(exc)}") from exc
 
 
 def text_of(lines: Iterable[Secret]) -> str:

@@ -7,13 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.files.seal_flags import SEAL_FLAGS
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.frame.garbage import loading
 from caserver.cli.printers.output import format_flag, show
+from caserver.cli.printers.references import translated
 from caserver.cli.programs.server_flags import SERVER_FLAGS
+from caserver.common.former_sentences.notes import note_of
+from caserver.common.note_codes import NoteCode
+
+if TYPE_CHECKING:
+    from caserver.common.answers.agent import Reloaded
 
 _FORMAT = format_flag("text", "json")
 
@@ -43,14 +52,16 @@ def _keygen(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    answer = API(parsed, environ, one_server=True).call("Error reloading", "PUT", "/v1/agent/reload")
-    found = answer.json() if answer.body else {"Changed": [], "Kept": []}  # a Consul agent sends no body
+    answer = API(parsed, environ, one_server=True).send(Action("reload"), routes.PUT_AGENT_RELOAD)
+    found: Reloaded = {"Changed": [], "Kept": []}
+    if answer.body:  # a Consul agent sends none
+        found = routes.PUT_AGENT_RELOAD.decode(answer)
     lines = ["Configuration reload triggered"]
     lines += [f"Now in force: {', '.join(found['Changed'])}"] if found["Changed"] else []
-    lines += [f"Not in force: {kept['Setting']}; {kept['Remedy']}" for kept in found["Kept"]]
+    lines += [f"Not in force: {kept['Setting']}; {translated(kept['Remedy'])}" for kept in found["Kept"]]
     show(parsed, found, lambda _: "\n".join(lines))
-    # A server before 0.3.0 names this setting because only a restart applies a new secret.
-    if any(kept["Setting"] == "cluster_secret" and not kept["Remedy"].startswith("restart") for kept in found["Kept"]):
+    remedies = [note_of(kept["Remedy"], kept.get("RemedyCode")) for kept in found["Kept"]]
+    if any(remedy.code is NoteCode.SECRET_NOT_OPENED for remedy in remedies):
         raise CommandFailed(
             "Do not restart this server: it has not opened the secret of its next start. Repair the cause, and reload again. "
             "If the sealing key has changed or is gone, run `caserver secret seal` on the server"

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from caserver.cli.calls.api import client_settings
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, listed_faults, show
+from caserver.cli.printers.references import translated
 from caserver.cli.printers.results import conclude
 from caserver.cli.programs.server_config import load
 from caserver.common.settings.sources import Keys, gather
@@ -26,7 +27,7 @@ def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
         conclude(parsed, {"Valid": False, "Faults": exc.detail.splitlines(), "Warnings": []})
         raise CommandFailed(listed_faults("Config validation failed:", exc)) from exc
     for warning in warnings:
-        complain(f"Warning: {warning}")
+        complain(f"Warning: {translated(warning)}")
     if not parsed.switch("quiet"):
         show(parsed, {"Valid": True, "Faults": [], "Warnings": list(warnings)}, lambda _: "Configuration is valid!")
 

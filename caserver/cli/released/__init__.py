@@ -10,4 +10,7 @@ https_ca  `operator keyring https-ca`
 change    rotate, set-config and the other changes of the CA
 revoke    revoke
 holders   tables, counts and progress of holders
+leaves    `connect ca leaf` and `sign`
+secret    the waits of `operator keyring change`
+snapshot  `snapshot save` and `restore`
 """

@@ -13,12 +13,14 @@ from caserver.cli.files import places
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, options
 from caserver.cli.printers.output import format_flag
 from caserver.cli.programs.server_flags import SOURCES
+from caserver.cli.secret.waits import WaitPrinter, counting_seconds
 
 
-def _change(parsed: Parsed, environ: Mapping[str, str]) -> None:
+def run_change(parsed: Parsed, environ: Mapping[str, str], *, printer: WaitPrinter) -> None:
+    """Run ``secret change`` with a printer for its waits."""
     from caserver.cli.secret.secret_change import change  # noqa: PLC0415
 
-    change(parsed, environ)
+    change(parsed, environ, printer)
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -46,36 +48,37 @@ _SEALING_FLAGS = (
     format_flag("text", "json"),
 )
 
-COMMANDS = (
-    Command(
-        words="secret change",
-        usage="-dir=DIR [options] SSH_DESTINATION...",
-        arguments=Kind.TEXT,
-        description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
-        "rounds with `caserver secret set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
-        "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
-        "Name only machines that you trust: each gets the new secret.",
-        example="caserver secret change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
-        flags=api_flags(
-            Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
-            Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
-            Flag(
-                "force",
-                "Do not wait for hosts and partners. A host or partner that is offline then needs a new join string or partner "
-                "string. No machine can join with a JWT until it has a new machine string.",
-                takes=Takes.NOTHING,
-            ),
-            Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
-            Flag(
-                "timeout",
-                "How long to wait for each step. The default is 2m.",
-                placeholder="duration",
-                kind=Kind.DURATION,
-            ),
-            format_flag("text", "json"),
+CHANGE = Command(
+    words="secret change",
+    usage="-dir=DIR [options] SSH_DESTINATION...",
+    arguments=Kind.TEXT,
+    description="Replace the cluster secret without a restart. The command makes a secret, and takes it through three "
+    "rounds with `caserver secret set` on each server, over SSH. It waits for servers and hosts, and updates the secrets and "
+    "https-ca.pem in the folder of `caserver init`. After an interruption, run it again.\n\n"
+    "Name only machines that you trust: each gets the new secret.",
+    example="caserver secret change -dir=cluster root@10.0.0.1 root@10.0.0.2 root@10.0.0.3",
+    flags=api_flags(
+        Flag("dir", "Folder that `caserver init` wrote.", placeholder="path", kind=Kind.WRITE),
+        Flag("prepare", "Stop after round 1, so that you can give clients both CAs of HTTPS.", takes=Takes.NOTHING),
+        Flag(
+            "force",
+            "Do not wait for hosts and partners. A host or partner that is offline then needs a new join string or partner "
+            "string. No machine can join with a JWT until it has a new machine string.",
+            takes=Takes.NOTHING,
         ),
-        run=_change,
+        Flag("sudo", "Use sudo on the servers. It must not ask for a password.", takes=Takes.NOTHING),
+        Flag(
+            "timeout",
+            "How long to wait for each step. The default is 2m.",
+            placeholder="duration",
+            kind=Kind.DURATION,
+        ),
+        format_flag("text", "json"),
     ),
+    run=partial(run_change, printer=counting_seconds),
+)
+COMMANDS = (
+    CHANGE,
     Command(
         words="secret set",
         usage="-round=N [options] < FILE",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.setup.machine import reload_fault
@@ -30,7 +31,7 @@ def from_memory(
             if secrets.keys() >= set(keys):  # otherwise the answer may be from before a change of the secret
                 return secrets
         except CommandFailed as exc:
-            earlier = f"{exc}\n"
+            earlier = f"{exc.message}\n"
     rescue.ask(data_dir)
     if not reloads:
         raise CommandFailed(
@@ -67,4 +68,4 @@ def _secrets(answer: rescue.Answer, sealing: Sealing) -> dict[str, Secret]:
     try:
         return {key_id(secret): secret for secret in opened(map(Secret, answer.lines), sealing)}
     except (SealFailed, ValueError) as exc:
-        raise CommandFailed(f"The secret that the server has sealed does not open: {exc}") from exc
+        raise CommandFailed(f"The secret that the server has sealed does not open: {worded(exc)}") from exc

@@ -1,4 +1,4 @@
-"""``caserver operator keyring change``: replace the cluster secret on all servers, and ``keyring set``, its part on each.
+"""``caserver secret change``: replace the cluster secret on all servers, and ``secret set``, its part on each.
 
 The new secret travels only over SSH, to the machines that the operator names. The API may be in the hands of somebody who
 has the old secret, so it only says when to go on. Every round can be repeated, and none undoes a later one.
@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import shlex
 import subprocess
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
-from caserver.cli.calls.api import API
+from caserver.cli.calls import routes
+from caserver.cli.calls.api import API, CallFailed
 from caserver.cli.cluster.keyring import following, hosts_text, older_roots_text, save_https_ca
 from caserver.cli.files import places
 from caserver.cli.files.init_texts import FORMER, NEXT
@@ -28,25 +28,31 @@ from caserver.cli.files.secret_files import (
     unopened,
     with_former,
 )
+from caserver.cli.frame.failures import Action, worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
-from caserver.cli.frame.style import is_released
 from caserver.cli.frame.waiting import monotonic, pause
-from caserver.cli.printers import progress
 from caserver.cli.printers.output import complain
+from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import conclude, narrate
 from caserver.cli.printers.streams import flush
 from caserver.cli.programs.server_config import load
+from caserver.cli.secret.waits import WaitPrinter
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import opening_fault, require_started
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.client.servers import is_outage
 from caserver.common.environment import SystemEntropy
+from caserver.common.former_sentences.notes import note_of
+from caserver.common.note_codes import NoteCode
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 from caserver.server.daemon.secret_change import read_history
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret
+
+if TYPE_CHECKING:
+    from caserver.common.answers.servers import Keyring as KeyringStatus
 
 _POLL = 0.2  # seconds
 _SLOW_POLL = 2.0  # seconds, while the answer lists many hosts
@@ -68,7 +74,7 @@ def _keyring(lines: Sequence[str], source: object) -> Keyring:
     try:
         return Keyring([decode_secret(each) for each in lines])
     except ValueError as exc:
-        raise CommandFailed(f"{source}: {exc}") from exc
+        raise CommandFailed(f"{source}: {worded(exc)}") from exc
 
 
 # On one server
@@ -104,7 +110,7 @@ def set_secret(parsed: Parsed, environ: Mapping[str, str]) -> None:
             hint = "\nIf the sealing key has changed or is gone, first run `caserver secret seal`." if sealing else ""
             raise CommandFailed(f"{config.node_name} did not take the secret, and {path} is as before: {fault}{hint}")
     except OSError as exc:
-        raise CommandFailed(f"Cannot set the secret: {exc}") from exc
+        raise CommandFailed(f"Cannot set the secret: {worded(exc)}") from exc
     narrate(parsed, f"{config.node_name} has the keys {', '.join(wanted)}")
     conclude(parsed, {"Node": config.node_name, "Keys": wanted})
 
@@ -143,7 +149,8 @@ def _reload(is_done: Callable[[], bool], timeout: float, refusal: Callable[[], s
 class _Change:
     """One run of the three rounds."""
 
-    def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
+    def __init__(self, parsed: Parsed, environ: Mapping[str, str], printer: WaitPrinter) -> None:
+        self._printer = printer
         self._parsed, self._environ = parsed, environ
         self._folder = Path(parsed.text("dir"))
         self._timeout = parsed.seconds("timeout", 120.0)
@@ -209,7 +216,7 @@ class _Change:
             names = printable(", ".join(each["Node"] for each in nodes))
             raise CommandFailed(
                 f"The servers are {names}; give one SSH destination for each. Remove a stolen, lost or unknown server "
-                "first: caserver operator raft remove-peer -id=NAME"
+                f"first: {command_name('cluster remove')} -id=NAME"
             )
         self._held = {key for node in nodes for key in node["Keys"]}
         self._check_files()
@@ -272,53 +279,56 @@ class _Change:
             if subprocess.run(command, input=secret, stdout=output, env=self._environ, check=False).returncode:  # noqa: S603
                 raise CommandFailed(f"`{shlex.join(command)}` failed; correct that. {_AGAIN}")
 
-    def _status(self) -> Any:
-        return self._api.get("Error reading the keyring", "/v1/operator/keyring")
+    def _status(self) -> KeyringStatus:
+        return self._api.ask(Action("read the keyring"), routes.GET_OPERATOR_KEYRING)
 
-    def _all(self, keyring: Any, lines: slice) -> bool:
+    def _all(self, keyring: KeyringStatus, lines: slice) -> bool:
         return all(self._key in node["Keys"][lines] for node in keyring["Nodes"])
 
-    def _is_sealed(self, keyring: Any) -> bool:
+    def _is_sealed(self, keyring: KeyringStatus) -> bool:
         return self._all(keyring, slice(1)) and all(
             key["Removable"] for key in keyring["Keys"] if key["ID"] != self._key
         )
 
-    def _wait(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
+    def _wait(self, event: str, has_happened: Callable[[KeyringStatus], bool]) -> KeyringStatus:
         """Return the keyring once it shows the event. Outages of the servers only delay that."""
-        with progress.shown_on(sys.stderr):
-            return self._poll(event, has_happened)
+        with self._printer(event) as show_wait:
+            return self._poll(event, has_happened, show_wait)
 
-    def _poll(self, event: str, has_happened: Callable[[Any], bool]) -> Any:
-        began, is_told = monotonic(), False
+    def _poll(
+        self, event: str, has_happened: Callable[[KeyringStatus], bool], show_wait: Callable[[float], None]
+    ) -> KeyringStatus:
+        began = monotonic()
         while True:
-            keyring, problem = {}, ""
+            keyring = None
+            problem = ""
             try:
                 if has_happened(keyring := self._status()):
                     return keyring
-            except CommandFailed as exc:
-                cause = exc.__cause__
+            except CallFailed as exc:
+                cause = exc.cause
                 if not (isinstance(cause, ConnectionFailed | UnexpectedResponse) and is_outage(cause)):
                     raise
-                problem = str(exc)
+                problem = exc.message
             waited = monotonic() - began
             if waited > self._timeout:
-                raise CommandFailed(f"Gave up waiting for {event}.\n{problem or _obstacle(keyring)}\n{_AGAIN}")
-            if waited > _SLOW_POLL and not is_released():
-                progress.update(f"Waiting for {event} ({waited:.0f} s)", line=f"Waiting for {event}")
-            elif waited > _SLOW_POLL and not is_told:
-                is_told = True
-                complain(f"Waiting for {event}")
-            pause(_SLOW_POLL if len(keyring.get("HostsBehind", ())) > _MANY_HOSTS else _POLL)
+                raise CommandFailed(
+                    f"Gave up waiting for {event}.\n{_obstacle(keyring) if keyring else problem}\n{_AGAIN}"
+                )
+            if waited > _SLOW_POLL:
+                show_wait(waited)
+            pause(_SLOW_POLL if keyring and len(keyring.get("HostsBehind", ())) > _MANY_HOSTS else _POLL)
 
 
-def _obstacle(keyring: Any) -> str:
-    step, partners = str(keyring.get("NextStep", "")), ", ".join(keyring.get("PartnersBehind", ()))
-    if not step.startswith("Round 3") or not (partners or keyring.get("HostsBehind")):
-        return printable(step)
+def _obstacle(keyring: KeyringStatus) -> str:
+    step = note_of(keyring.get("NextStep", ""), keyring.get("NextStepCode"))
+    partners = ", ".join(keyring.get("PartnersBehind", ()))
+    if step.code is not NoteCode.REMOVE_FORMER_SECRETS or not (partners or keyring.get("HostsBehind")):
+        return translated(printable(step))
     if not keyring.get("HostsBehind"):
         return (
-            f"These partners have not: {printable(partners)}. Repair the network connection to them; see `caserver connect ca partner "
-            "list`. With -force, the change goes on, and they need a new partner string."
+            f"These partners have not: {printable(partners)}. Repair the network connection to them; see "
+            f"`{command_name('partners')}`. With -force, the change goes on, and they need a new partner string."
         )
     return (
         f"These hosts may lack it:\n{hosts_text(keyring)}Start or reload their agents, or delete them. With -force, the "
@@ -326,12 +336,12 @@ def _obstacle(keyring: Any) -> str:
     )
 
 
-def change(parsed: Parsed, environ: Mapping[str, str]) -> None:
+def change(parsed: Parsed, environ: Mapping[str, str], printer: WaitPrinter) -> None:
     """Take all servers and the folder through the three rounds."""
     destinations = parsed.arguments
     if not (parsed.text("dir") and destinations and all(destinations)) or len({*destinations}) < len(destinations):
         raise UsageError("give -dir, and the SSH destination of each server once, such as root@10.0.0.1")
     try:
-        _Change(parsed, environ).run()
+        _Change(parsed, environ, printer).run()
     except OSError as exc:
-        raise CommandFailed(f"Cannot change the secret: {exc}; correct that. {_AGAIN}") from exc
+        raise CommandFailed(f"Cannot change the secret: {worded(exc)}; correct that. {_AGAIN}") from exc

@@ -21,6 +21,7 @@ from caserver.cli.files.secret_files import (
     to_stored,
     with_former,
 )
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
@@ -79,7 +80,7 @@ def import_secrets(parsed: Parsed, environ: Mapping[str, str]) -> None:
         held = [key for key in keys.held if key in secrets.plain]
         _store(folder, secrets, held)
     except OSError as exc:
-        raise CommandFailed(f"Cannot import the secret: {exc}; correct that, and run this again") from exc
+        raise CommandFailed(f"Cannot import the secret: {worded(exc)}; correct that, and run this again") from exc
     for key in secrets.dead:
         complain(f"Warning: key {key} in {folder.former.path} does not open; {folder.remedy(folder.former)}")
     narrate(parsed, f"The secret in {folder.directory} opens, and fits the cluster.\n{NEW_COPY}")

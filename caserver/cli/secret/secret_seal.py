@@ -28,6 +28,7 @@ from caserver.cli.files.secret_files import (
     to_stored,
     unopened,
 )
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.printers.output import complain
@@ -79,7 +80,9 @@ def convert(parsed: Parsed, environ: Mapping[str, str], *, seals: bool) -> None:
         for file, lines in zip(files, after, strict=True):
             file.replace(lines)
     except OSError as exc:
-        raise CommandFailed(f"Cannot change the file of the secret: {exc}; correct that, and run this again") from exc
+        raise CommandFailed(
+            f"Cannot change the file of the secret: {worded(exc)}; correct that, and run this again"
+        ) from exc
     if reloads:
         _reload(files[0], before[0], after[0], seals=seals)
     if folder is None:
@@ -109,7 +112,7 @@ def _plain_copy(parsed: Parsed) -> None:
                 SecretFile(draft / name).replace(lines)
             draft.rename(out)
     except OSError as exc:
-        raise CommandFailed(f"Cannot copy {source} to {out}: {exc}; correct that, and run this again") from exc
+        raise CommandFailed(f"Cannot copy {source} to {out}: {worded(exc)}; correct that, and run this again") from exc
     narrate(parsed, f"Wrote {out}, with the plain secret. Keep it offline.")
     keys = key_ids(next(iter(contents.values())), source)
     conclude(
@@ -179,7 +182,7 @@ class _Sealer:
         try:
             return to_stored(secrets, file.sealing, unchanged)
         except CommandFailed as exc:
-            raise CommandFailed(f"{exc}\n{_SAME_KEY}") from exc
+            raise CommandFailed(f"{exc.message}\n{_SAME_KEY}") from exc
 
     def _secret(self, line: Secret, file: SecretFile, sealing: Sealing) -> Secret:
         result = self._opener.open(line, sealing)
@@ -194,7 +197,7 @@ class _Sealer:
             if self._folder is None and (secret := self._in_memory(file, sealing).get(id_of(line))):
                 return secret
         except CommandFailed as exc:
-            problem += f"\n{exc}"
+            problem += f"\n{exc.message}"
         remedy = self._folder.remedy(file) if self._folder else f"copy {places.SECRET} from a server where it opens"
         raise CommandFailed(f"{problem}\nThe secret has the ID {id_of(line)}. {_OTHER_KEY}. Or {remedy}")
 
@@ -225,7 +228,7 @@ def _reload(file: SecretFile, before: Sequence[Secret], after: Sequence[Secret],
         file.replace(before)
     except OSError as exc:
         raise CommandFailed(
-            f"{fault}. {file.path} stays sealed, because it cannot be written: {exc}. Do not restart the server; correct "
+            f"{fault}. {file.path} stays sealed, because it cannot be written: {worded(exc)}. Do not restart the server; correct "
             "that, and run `caserver secret unseal`"
         ) from exc
     reload_fault()

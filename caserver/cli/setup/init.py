@@ -30,7 +30,7 @@ from caserver.cli.setup.flags import (
     SECRET_FLAG,
 )
 from caserver.cli.setup.init_kubernetes import MANIFEST, manifest
-from caserver.cli.setup.init_report import conclude_files, report_servers
+from caserver.cli.setup.init_report import add_command, conclude_files, report_servers
 from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_cluster, restored_files
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
@@ -44,7 +44,7 @@ from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.servers import Peer
-from caserver.server.internode.addresses import ServerAddress, add_peer_command
+from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring, decode_secret, generate_secret
 from caserver.server.keys.sealed_secret.sealing import Sealing
@@ -283,7 +283,7 @@ def _add(parsed: Parsed, environ: Mapping[str, str], new: AgentConfig, out: Path
     narrate(parsed, f"Wrote {', '.join(str(out / name) for name in new.peers)}, with the cluster secret of {source}.")
     narrate(parsed, "Repeat there any later change of the secret, and your own settings in agent.hcl.\n")
     added = {name: ServerAddress(each.address, config.ports.server) for name, each in new.peers.items()}
-    report_servers(parsed, config, written, [add_peer_command(name, address) for name, address in added.items()])
+    report_servers(parsed, config, written, [add_command(name, address) for name, address in added.items()])
 
 
 def _require_usage(parsed: Parsed) -> None:

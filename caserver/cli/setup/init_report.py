@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from caserver.cli.files.init_texts import CA, ENV, TOKEN
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.results import ADMIN_SHELL, HERE, conclude, narrate, next_command
-from caserver.commands import with_short_names
 from caserver.server.config.addresses import is_loopback
+from caserver.server.internode.addresses import ServerAddress
 
 if TYPE_CHECKING:
     from caserver.server.config.agent_config import AgentConfig
@@ -30,7 +30,6 @@ def report_servers(
     parsed: Parsed, config: AgentConfig, written: Sequence[Path], commands: Sequence[str], **facts: object
 ) -> None:
     """Report the new servers, and how to start them. ``commands`` follow in the admin shell."""
-    commands = [*map(with_short_names, commands)]
     out = Path(parsed.text("out"))
     whole, ports = Path(os.path.realpath(out)), config.ports
     if is_loopback(config.own_address):
@@ -60,6 +59,11 @@ def report_servers(
         **facts,
         Next=[*starts, *(next_command(ADMIN_SHELL, command) for command in commands)],
     )
+
+
+def add_command(name: str, address: ServerAddress) -> str:
+    """Return the command that makes a new server a voter."""
+    return f"caserver cluster add {name} -address={shlex.quote(str(address))}"
 
 
 def _config_flag(out: Path, name: str) -> str:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from caserver.cli.files.init_texts import FORMER
 from caserver.cli.files.secret_files import SecretFile, id_of, new_opener, text_of, to_plain, unopened, with_former
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain
 from caserver.cli.programs.server_config import load
@@ -65,7 +66,7 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
         try:
             return Origin({"cluster_secret": SecretFile(Path(path), sealing).read()}, sealing, sealing)
         except OSError as exc:
-            raise CommandFailed(f"-{SECRET_FLAG.name}: {exc}") from exc
+            raise CommandFailed(f"-{SECRET_FLAG.name}: {worded(exc)}") from exc
     # Only the files count: a variable may name the secret of this machine instead.
     lost = load(Parsed(), {}, parsed.texts("config-file"), initialized=True)
     if not lost.cluster_secrets:
@@ -74,7 +75,7 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
         secrets = to_plain(lost.cluster_secrets, lost.sealing, UNWRITTEN)
     except CommandFailed as exc:
         raise CommandFailed(
-            f"{exc}\nRepair the key service, or give -{SECRET_FLAG.name} with the secret from a plain copy or from the "
+            f"{exc.message}\nRepair the key service, or give -{SECRET_FLAG.name} with the secret from a plain copy or from the "
             "disk of a server"
         ) from exc
     ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}
@@ -99,7 +100,7 @@ def _former_lines(parsed: Parsed) -> dict[Secret, Path]:
             lines |= dict.fromkeys(SecretFile(path).lines(may_be_empty=True), path)
         except OSError as exc:
             if path in named:
-                raise CommandFailed(f"{UNWRITTEN}: cannot read the former secrets: {exc}") from exc
+                raise CommandFailed(f"{UNWRITTEN}: cannot read the former secrets: {worded(exc)}") from exc
             complain(f"Warning: the former secrets are not copied, so keep the old folder: {exc}")
     return lines
 
@@ -161,7 +162,7 @@ def restored_files(
     except OSError as exc:
         raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
     except InvalidArchive as exc:
-        raise CommandFailed(f"-restore={printable(path)}: {exc.detail}") from exc
+        raise CommandFailed(f"-restore={printable(path)}: {worded(exc)}") from exc
     if (mode := snapshot.state.acl.mode) and (mode.default_allow or not mode.enabled):
         complain(
             f"Warning: the backup has ACLs {mode}, so any client gets leaves; before you open the port of HTTPS, run "

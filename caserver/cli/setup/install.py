@@ -30,14 +30,17 @@ from caserver.cli.files.places import (
     WORKLOAD,
 )
 from caserver.cli.files.secret_files import key_ids, text_of
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Kind, Parsed, UsageError
 from caserver.cli.printers.output import complain
+from caserver.cli.printers.references import translated
 from caserver.cli.printers.results import ADMIN_SHELL, HERE, next_command
 from caserver.cli.programs.server_config import load
 from caserver.cli.programs.workload import MACHINE_FLAGS
 from caserver.cli.setup.flags import (
     HOST_FLAGS,
 )
+from caserver.cli.setup.init_report import add_command
 from caserver.cli.setup.install_hsm import plan_hsm
 from caserver.cli.setup.install_machine import machine_settings, machine_string, plan_machine_string
 from caserver.cli.setup.install_proxy import plan_proxy
@@ -47,7 +50,6 @@ from caserver.cli.setup.machine import Machine, unit_word
 from caserver.cli.setup.seal_unit import plan_seal
 from caserver.client import ClientError, ClientSettings
 from caserver.client.join_file import read_invitation
-from caserver.commands import with_short_names
 from caserver.common.join_string import Invitation, parse_invitation
 from caserver.common.programs import directory_problem, split_command, without_values
 from caserver.common.settings.document import hcl_string, parse_hcl
@@ -61,7 +63,7 @@ from caserver.pki.spiffe import service_name
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.interfaces import local_interfaces
 from caserver.server.daemon.own_secret import known_keyring
-from caserver.server.internode.addresses import ServerAddress, add_peer_command
+from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.file_keys import unverified
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.keys.sealed_secret.lines import is_sealed
@@ -267,9 +269,9 @@ def install_server(
     if start and not machine.dry_run:
         is_ready = wait(_as_installed(machine, config))
         if config.join_existing:
-            command = add_peer_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
-            machine.tell(f"If this server is new to the cluster, run with admin.env: {with_short_names(command)}")
-            machine.outcome.next.append(next_command(ADMIN_SHELL, with_short_names(command)))
+            command = add_command(config.node_name, ServerAddress(config.own_address, config.ports.server))
+            machine.tell(f"If this server is new to the cluster, run with admin.env: {command}")
+            machine.outcome.next.append(next_command(ADMIN_SHELL, command))
         machine.tell("When all servers run, check the cluster with: caserver doctor")
         machine.outcome.next.append(next_command(ADMIN_SHELL, "caserver doctor"))
     if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
@@ -401,7 +403,7 @@ def _invitation(machine: Machine, join_file: str) -> tuple[Invitation, str] | No
         try:
             return parse_invitation(read_text(None, may_be_empty=True)), _STANDARD_INPUT
         except ValueError as exc:
-            raise CommandFailed(f"{_STANDARD_INPUT} {exc}; send it the output of `caserver invite`") from None
+            raise CommandFailed(f"{_STANDARD_INPUT} {worded(exc)}; send it the output of `caserver invite`") from None
     if join_file:
         path = Path(join_file).absolute()
         return read_invitation(path), str(path)
@@ -447,7 +449,7 @@ def _join(machine: Machine, given: Invitation, source: str, settings: Settings) 
         return False
     hint = former_host(machine.at(STATE))
     advice = "" if source == _STANDARD_INPUT else f" You can delete {source}."
-    machine.tell(f"Joined.{advice}" + (f"\nNote: {hint}" if hint else ""))
+    machine.tell(f"Joined.{advice}" + (f"\nNote: {translated(hint)}" if hint else ""))
     return True
 
 
@@ -477,6 +479,6 @@ def run(parsed: Parsed, _: Mapping[str, str]) -> None:
             wait = partial(wait_for_cluster, tell=machine.tell)
             install_server(machine, Path(parsed.arguments[0]), start=not parsed.switch("no-start"), wait=wait)
     except OSError as exc:
-        raise CommandFailed(f"Cannot install: {exc}. Correct that, and run install again.") from exc
+        raise CommandFailed(f"Cannot install: {worded(exc)}. Correct that, and run install again.") from exc
     finally:
         os.umask(umask)

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 
+from caserver.cli.calls import routes
 from caserver.cli.files.secret_files import to_plain
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import STARTING, pause
 from caserver.cli.printers.output import complain, say
+from caserver.cli.printers.references import translated
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.environment import SystemClock
-from caserver.common.text import untrusted_json
 from caserver.common.text.quoting import printable
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.keys.https_ca import HttpsCA
@@ -33,7 +35,7 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
             config.cluster_secrets, config.sealing, "the server runs, but `caserver secret change` would fail"
         )
     except CommandFailed as exc:
-        complain(f"Warning: {exc}")
+        complain(f"Warning: {exc.message}")
         return None
     pems = HttpsCA(Keyring([decode_secret(each.reveal()) for each in secrets])).pems
     settings = [
@@ -53,15 +55,16 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
             tell("The cluster has a leader and a root.")
             return True
         if clock.monotonic() >= deadline:
-            complain(f"Warning: the cluster is not ready after {seconds:.0f} s: {printable(reasons[0])}")
+            complain(f"Warning: the cluster is not ready after {seconds:.0f} s: {translated(printable(reasons[0]))}")
             return False
         pause(_POLL)
 
 
 def _reasons(server: ClientSettings) -> list[str]:
     """Return why a server is still starting."""
+    route = routes.GET_STATUS_READY
     try:
-        answer = Client(server).call("GET", "/v1/status/ready").json()
+        answer = route.decode(Client(server).call(route.method, route.path))
     except UnexpectedResponse as exc:  # 503 has the same body
-        answer = untrusted_json.decode(exc.text)
-    return [str(each["Reason"]) for each in answer.get("Degraded") or () if each["Code"] in STARTING]
+        answer = json.loads(exc.text)
+    return [each["Reason"] for each in answer.get("Degraded") or () if each["Code"] in STARTING]

@@ -17,6 +17,7 @@ from caserver.cli.files.out_files import warn_of_file
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.manual.help import SHIPPED
 from caserver.cli.printers.output import complain
+from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import HERE, conclude, narrate, next_command
 from caserver.cli.printers.streams import flush
 from caserver.common.files import DRAFT, replacing
@@ -146,9 +147,11 @@ class Machine:
         self.require_root()
         faults = []
         if not self.has_systemd():
-            faults.append("systemd does not run here; start `caserver agent` or `caserver workload` in another way")
+            faults.append(
+                f"systemd does not run here; start `{command_name('server')}` or `caserver workload` in another way"
+            )
         elif (version := self._systemd_version()) and version < systemd:
-            remedy = "use a newer system, or start `caserver agent` in another way"
+            remedy = f"use a newer system, or start `{command_name('server')}` in another way"
             faults.append(f"the unit needs systemd {systemd} or later, and this machine has {version}; {remedy}")
         program = Path(self.program[0])
         if places := [each for each in hidden if any(p.is_relative_to(each) for p in (program, program.resolve()))]:

@@ -13,11 +13,12 @@ from functools import partial
 from pathlib import Path, PurePath
 
 from caserver.cli.files import places
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import ADMIN_SHELL, next_command
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import PROGRAM, Machine
-from caserver.commands import with_short_names
 from caserver.common.files import DRAFT, KEPT
 from caserver.server.raft.storage.file_names import LOCK_FILE
 
@@ -36,12 +37,12 @@ class Part:
 
 
 def _server_farewell(machine: Machine) -> str:
-    command = _removal(machine, "caserver operator raft remove-peer", Installed.read(machine).text("node_name"), "NAME")
+    command = _removal(machine, "cluster remove", Installed.read(machine).text("node_name"), "NAME")
     return f"If this server leaves a cluster for good, remove it while a majority runs, with admin.env: {command}"
 
 
 def _host_farewell(machine: Machine) -> str:
-    command = _removal(machine, "caserver acl host delete", joined_host(machine), "ID")
+    command = _removal(machine, "hosts delete", joined_host(machine), "ID")
     return f"The key of this host works until you run with admin.env: {command}"
 
 
@@ -49,8 +50,8 @@ def _removal(machine: Machine, words: str, name: str | None, placeholder: str) -
     """Return the command that removes a part from its cluster. The outcome gets it only if the name is known."""
     flag = f"-id={shlex.quote(name or placeholder)}"
     if name:
-        machine.outcome.next.append(next_command(ADMIN_SHELL, f"{with_short_names(words)} {flag}"))
-    return f"{words} {flag}"
+        machine.outcome.next.append(next_command(ADMIN_SHELL, f"caserver {words} {flag}"))
+    return f"{command_name(words)} {flag}"
 
 
 PARTS = {
@@ -300,4 +301,4 @@ def run(parsed: Parsed, _: Mapping[str, str]) -> None:
     try:
         uninstall(machine, parsed.arguments, erase=parsed.switch("erase"))
     except OSError as exc:
-        raise CommandFailed(f"Cannot uninstall: {exc}. Correct that, and run uninstall again.") from exc
+        raise CommandFailed(f"Cannot uninstall: {worded(exc)}. Correct that, and run uninstall again.") from exc

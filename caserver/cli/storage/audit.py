@@ -6,6 +6,7 @@ import socket
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
@@ -82,7 +83,7 @@ def _keys(parsed: Parsed, environ: Mapping[str, str]) -> Mapping[str, AuditKey]:
     try:
         keyring = known_keyring(config)
     except (Corrupt, OSError) as exc:
-        raise CommandFailed(f"Nothing was verified: {exc}") from exc
+        raise CommandFailed(f"Nothing was verified: {worded(exc)}") from exc
     if keyring is None:
         raise UsageError("no cluster_secret is known: give -config-file, or set CASERVER_CLUSTER_SECRET_FILE")
     return AuditKeys(keyring).by_id()

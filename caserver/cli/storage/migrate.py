@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import show
 from caserver.cli.storage.recover import acl_settings, opened_disk, stopped_server, stored_keys
@@ -19,13 +20,15 @@ def run(parsed: Parsed, environ: Mapping[str, str]) -> None:
         with opened_disk(directory) as disk:
             state = migrate(disk, keys, node=config.node_name, acl=acl_settings(parsed, config))
     except Corrupt as exc:
-        raise CommandFailed(f"Nothing was migrated: {exc}") from exc
+        raise CommandFailed(f"Nothing was migrated: {worded(exc)}") from exc
     except BlockingIOError as exc:
         raise CommandFailed(
             f"Nothing was migrated: a caserver process uses {directory}; stop all servers first"
         ) from exc
     except OSError as exc:
-        raise CommandFailed(f"The migration did not finish: {exc}; correct that and run the command again") from exc
+        raise CommandFailed(
+            f"The migration did not finish: {worded(exc)}; correct that and run the command again"
+        ) from exc
     if state is None:
         text = f"{directory} already has the format of this release; nothing was changed."
         show(parsed, {"Changed": False}, lambda _: text)

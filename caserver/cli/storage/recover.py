@@ -7,8 +7,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain, show
+from caserver.cli.printers.references import command_name
 from caserver.cli.programs.server_config import load
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
@@ -46,7 +48,7 @@ def export_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
         with replacing(file) as opened:
             opened.write(exported.encode(keys.storage.for_file(EXPORT)))
     except (RecoveryRefused, Corrupt, JournalFailed, OSError) as exc:
-        raise CommandFailed(f"Nothing was exported: {exc}") from exc
+        raise CommandFailed(f"Nothing was exported: {worded(exc)}") from exc
     text = f"{_described(exported)}\nWritten to {file}. Keep this server stopped until all servers have imported."
     show(parsed, {"File": str(file), **_facts(exported)}, lambda _: text)
 
@@ -56,7 +58,7 @@ def import_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if not parsed.texts("config-file"):
         raise UsageError("-config-file is missing: give the new configuration of this server")
     if not parsed.arguments:
-        raise UsageError("no export is given: name the files that `caserver operator recover export` wrote")
+        raise UsageError(f"no export is given: name the files that `{command_name('recover export')}` wrote")
     config = load(parsed, environ)
     if config.data_dir is None:
         raise UsageError("the configuration has no data_dir to import to")
@@ -68,7 +70,7 @@ def import_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
             names = {config.node_name, *config.peers}
             changed = install(disk, plan, keys=keys.storage, node=config.node_name, names=names)
     except (RecoveryRefused, Corrupt, JournalFailed, OSError, ValueError) as exc:
-        raise CommandFailed(f"Nothing was imported: {exc}") from exc
+        raise CommandFailed(f"Nothing was imported: {worded(exc)}") from exc
     _report(parsed, config, plan, changed=changed)
 
 

@@ -4,63 +4,101 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from math import ceil
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from caserver.cli.ca.consent import consent_query
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.files.folder_check import check_folder
 from caserver.cli.files.out_files import is_stream, output_file
+from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes, options
-from caserver.cli.frame.style import is_released
 from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.output import as_json, complain, emit, format_flag, table
+from caserver.cli.printers.references import translated
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
 from caserver.errors import InvalidArchive
-from caserver.pki.checks import as_documents
+from caserver.pki.checks import Check, as_documents
 from caserver.server.node.archive import Meta, read_meta
 from caserver.server.node.unpacking import BLOCK, META, open_snapshot
 
+if TYPE_CHECKING:
+    from caserver.common.answers.snapshot import RestoreReport
+
+_COLUMNS: Final = ("Kind", "ID", "Effect", "Description")
 _RESTORE_SECONDS = 600.0  # the largest state needs more than the usual minute
 
 
-def _save(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    is_named = parsed.arguments or is_released()
-    target = named_file(parsed) if is_named else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
+class Saved(NamedTuple):
+    """A backup that was written and verified, and the checks of the folder that must restore it."""
+
+    file: Path
+    size: int
+    meta: Meta
+    server_index: str
+    checks: Sequence[Check]
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether the folder has a fault, or was not checked. Checks after the first concern only older backups."""
+        return bool(self.checks and self.checks[0].remedy)
+
+    @property
+    def is_useless(self) -> bool:
+        """Whether the folder certainly cannot restore the backup."""
+        return self.is_doubtful and not self.checks[0].is_warning
+
+
+def _backup(parsed: Parsed, environ: Mapping[str, str]) -> None:
+    target = named_file(parsed) if parsed.arguments else Path(f"caserver-{local_time():%Y%m%d-%H%M%S}.snap")
+    saved = save(parsed, environ, target)
+    print_saved(parsed, saved, _saved_text)
+    if saved.is_useless:
+        raise CommandFailed("Your folder cannot restore this backup. Keep the backup, and repair the folder")
+
+
+def save(parsed: Parsed, environ: Mapping[str, str], target: Path) -> Saved:
+    """Write a backup to a file, which appears only after it was verified. Then check the folder of the admin shell."""
+    route = routes.GET_SNAPSHOT
     try:
         with output_file(target, lambda former: _is_same_kind(former, meta)) as file:
             api = API(parsed, environ)
-            answer = api.call("Error saving snapshot", "GET", "/v1/snapshot", into=file)
+            answer = api.call(Action("save the backup"), route.method, route.path, into=file)
             size = file.tell()
             file.seek(0)
             meta = read_meta(file)
     except InvalidArchive as exc:
-        raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
+        raise ActionFailed(Action("verify the backup"), exc) from exc
     except OSError as exc:
-        raise CommandFailed(f"Error writing snapshot file: {exc.filename or target}: {exc.strerror}") from exc
-    index = answer.headers.get("X-Consul-Index", "")
+        raise ActionFailed(Action("write the backup"), f"{exc.filename or target}: {exc.strerror}") from exc
     checks = check_folder(api, environ) if _is_cluster_of_shell(parsed) else []
-    doubt = checks[0] if checks and checks[0].remedy else None  # further checks concern only older backups
-    is_useless = doubt is not None and not doubt.is_warning
+    return Saved(target, size, meta, answer.headers.get("X-Consul-Index", ""), checks)
+
+
+def print_saved(parsed: Parsed, saved: Saved, as_text: Callable[[Saved], str]) -> None:
+    """Print the result of ``save``, and a warning for each problem of the folder."""
     if parsed.text("format") == "json":
-        facts = {"File": str(target), "Size": size, "Index": meta.index}
-        text = as_json(facts | ({"Checks": as_documents(checks)} if checks else {}))
-    elif is_released():
-        text = f"{'Saved' if is_useless else 'Saved and verified'} snapshot to index {index}"
+        facts = {"File": str(saved.file), "Size": saved.size, "Index": saved.meta.index}
+        text = as_json(facts | ({"Checks": as_documents(saved.checks)} if saved.checks else {}))
     else:
-        text = (
-            f"{'Saved' if doubt else 'Saved and verified'} the backup {target} ({ceil(size / 1000)} kB).\n"
-            "A restore also needs the cluster secret. Keep a copy of that secret in another place."
-        )
-    (complain if is_stream(target) else emit)(text)  # standard output may have the snapshot
-    for check in checks:
+        text = as_text(saved)
+    (complain if is_stream(saved.file) else emit)(text)  # standard output may have the snapshot
+    for check in saved.checks:
         if check.remedy:
             complain(f"Warning: {check.result}\n{check.remedy[0].upper()}{check.remedy[1:]}")
-    if is_useless and not is_released():
-        raise CommandFailed("Your folder cannot restore this backup. Keep the backup, and repair the folder")
+
+
+def _saved_text(saved: Saved) -> str:
+    done = "Saved" if saved.is_doubtful else "Saved and verified"
+    return (
+        f"{done} the backup {saved.file} ({ceil(saved.size / 1000)} kB).\n"
+        "A restore also needs the cluster secret. Keep a copy of that secret in another place."
+    )
 
 
 def _is_cluster_of_shell(parsed: Parsed) -> bool:
@@ -79,38 +117,40 @@ def _is_same_kind(former: bytes, new: Meta) -> bool:
     return is_snapshot and bool(meta.get("Seal")) == bool(new.seal)
 
 
-def _restore(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    source, dry_run = named_file(parsed), parsed.switch("dry-run")
-    path, query = (
-        ("/v1/snapshot/plan", {}) if dry_run else ("/v1/snapshot", {"report": "true", **consent_query(parsed)})
-    )
-    failure = "Error planning the restore" if dry_run else "Error restoring snapshot"
+def restore(parsed: Parsed, environ: Mapping[str, str], *, success: str) -> None:
+    """Restore a backup, and print its effects below the line ``success``. A dry run prints only the plan."""
+    dry_run = parsed.switch("dry-run")
+    report = _send_backup(parsed, environ, named_file(parsed))
+    lines = ["Nothing has changed yet. The plan:" if dry_run else success]
+    if report and report.get("Changes"):
+        lines.append(table([_COLUMNS, *([change[name] for name in _COLUMNS] for change in report["Changes"])]))
+    elif report and dry_run:
+        lines.append("No root, token, policy or host returns or vanishes.")
+    show_data(parsed, {"DryRun": dry_run, **(report or {})}, lambda _: "\n".join(lines))
+    if report:
+        for sentence in report.get("Warnings", ()):
+            complain(f"Warning: {translated(sentence)}")
+
+
+def _send_backup(parsed: Parsed, environ: Mapping[str, str], source: Path) -> RestoreReport | None:
+    """Return the report of the restore or of its plan. Consul and earlier releases send none."""
+    if parsed.switch("dry-run"):
+        action = Action("plan the restore")
+        path = routes.PUT_SNAPSHOT_PLAN.path
+        query = {}
+    else:
+        action = Action("restore the backup")
+        path = routes.PUT_SNAPSHOT.path
+        query = {"report": "true", **consent_query(parsed)}
     try:
         with open_snapshot(source) as file:
-            answer = API(parsed, environ, read_timeout=_RESTORE_SECONDS).call(
-                failure, "PUT", path, query=query, body=file
-            )
+            api = API(parsed, environ, read_timeout=_RESTORE_SECONDS)
+            answer = api.call(action, "PUT", path, query=query, body=file)
     except OSError as exc:
         raise unopened(source, exc) from exc
     except InvalidArchive as exc:
-        raise CommandFailed(f"{failure}: {exc.detail}") from exc
-    report = {"DryRun": dry_run} | (answer.json() if answer.body else {})  # Consul and earlier releases send no report
-    show_data(parsed, report, _effects)
-    for warning in report.get("Warnings", ()):
-        complain(f"Warning: {warning}")
-
-
-def _effects(report: Mapping[str, Any]) -> str:
-    done = "Restored snapshot" if is_released() else "Restored the backup."
-    lines, columns = (
-        ["Nothing has changed yet. The plan:" if report["DryRun"] else done],
-        ("Kind", "ID", "Effect", "Description"),
-    )
-    if report.get("Changes"):
-        lines.append(table([columns, *([each[name] for name in columns] for each in report["Changes"])]))
-    elif report["DryRun"] and "Changes" in report:
-        lines.append("No root, token, policy or host returns or vanishes.")
-    return "\n".join(lines)
+        raise ActionFailed(action, exc) from exc
+    return routes.PUT_SNAPSHOT_PLAN.decode(answer) if answer.body else None
 
 
 def _inspect(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -119,29 +159,48 @@ def _inspect(parsed: Parsed, environ: Mapping[str, str]) -> None:
     inspect(parsed, environ)
 
 
-_BACKUP = Subject("FILE", "the file of a backup")
+_FILE = Subject("FILE", "the file of a backup")
 
-COMMANDS = (
-    Command(
-        words="backup",
-        usage="[options] FILE",
-        arguments=Kind.WRITE,
-        description="Save the whole CA to a file. The backup contains roots, configuration, the record of issued leaves, "
-        "hosts, tokens and policies. It is verified before FILE appears. If ACLs are enabled, the command needs a management "
-        "token. A former backup in FILE is overwritten; any other file is renamed to FILE.kept-1.\n\n"
-        "Keys in the backup are encrypted with the cluster secret. Keep a copy of that secret in another place: without the "
-        "secret, the backup is useless. In an admin shell, the command checks that the secret in your folder opens and fits "
-        "the cluster. If it does not, the backup is still saved, and `caserver backup` exits with 1.",
-        example="caserver backup backup.snap",
-        subject=Subject(
-            "FILE",
-            "the file to write. The default is caserver-DATE-TIME.snap in the current directory",
-            is_optional=True,
-            see="`caserver backup inspect FILE` shows a backup, and `caserver restore FILE` restores it.",
-        ),
-        flags=api_flags(format_flag("text", "json")),
-        run=_save,
+BACKUP = Command(
+    words="backup",
+    usage="[options] FILE",
+    arguments=Kind.WRITE,
+    description="Save the whole CA to a file. The backup contains roots, configuration, the record of issued leaves, "
+    "hosts, tokens and policies. It is verified before FILE appears. If ACLs are enabled, the command needs a management "
+    "token. A former backup in FILE is overwritten; any other file is renamed to FILE.kept-1.\n\n"
+    "Keys in the backup are encrypted with the cluster secret. Keep a copy of that secret in another place: without the "
+    "secret, the backup is useless. In an admin shell, the command checks that the secret in your folder opens and fits "
+    "the cluster. If it does not, the backup is still saved, and `caserver backup` exits with 1.",
+    example="caserver backup backup.snap",
+    subject=Subject(
+        "FILE",
+        "the file to write. The default is caserver-DATE-TIME.snap in the current directory",
+        is_optional=True,
+        see="`caserver backup inspect FILE` shows a backup, and `caserver restore FILE` restores it.",
     ),
+    flags=api_flags(format_flag("text", "json")),
+    run=_backup,
+)
+RESTORE = Command(
+    words="restore",
+    usage="[options] FILE",
+    arguments=Kind.READ,
+    description="Replace the state of the whole cluster with a backup. This includes roots, configuration, hosts, "
+    "tokens and policies. Nothing changes if the backup is damaged or was saved with an unknown cluster secret. If "
+    "ACLs are enabled, the command needs a management token.\n\n"
+    "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
+    "strings do not return. For a new cluster, use `caserver init -restore=FILE`.",
+    example="caserver restore -dry-run backup.snap",
+    subject=_FILE,
+    flags=api_flags(
+        Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),
+        Flag("allow-unchecked", "Let the backup bring ML-DSA back without a trial.", takes=Takes.NOTHING),
+        format_flag("text", "json"),
+    ),
+    run=partial(restore, success="Restored the backup."),
+)
+COMMANDS = (
+    BACKUP,
     Command(
         words="backup inspect",
         usage="[options] FILE",
@@ -150,26 +209,9 @@ COMMANDS = (
         "names the cluster secret that a restore needs, as `caserver secret` does. For a "
         "snapshot of Consul, it lists what `caserver server -restore=FILE` takes and what it leaves out.",
         example="caserver backup inspect backup.snap",
-        subject=_BACKUP,
+        subject=_FILE,
         flags=options(format_flag("table", "json")),
         run=_inspect,
     ),
-    Command(
-        words="restore",
-        usage="[options] FILE",
-        arguments=Kind.READ,
-        description="Replace the state of the whole cluster with a backup. This includes roots, configuration, hosts, "
-        "tokens and policies. Nothing changes if the backup is damaged or was saved with an unknown cluster secret. If "
-        "ACLs are enabled, the command needs a management token.\n\n"
-        "The output names everything that returns or vanishes. Distrusted and withdrawn roots, deleted hosts and used join "
-        "strings do not return. For a new cluster, use `caserver init -restore=FILE`.",
-        example="caserver restore -dry-run backup.snap",
-        subject=_BACKUP,
-        flags=api_flags(
-            Flag("dry-run", "Show the effects and change nothing.", takes=Takes.NOTHING),
-            Flag("allow-unchecked", "Let the backup bring ML-DSA back without a trial.", takes=Takes.NOTHING),
-            format_flag("text", "json"),
-        ),
-        run=_restore,
-    ),
+    RESTORE,
 )

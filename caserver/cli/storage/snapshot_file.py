@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.common.text.text_files import NotAPath
 
@@ -18,7 +19,8 @@ def named_file(parsed: Parsed) -> Path:
 
 
 def unopened(source: Path, exc: OSError) -> CommandFailed:
-    """Return the failure for a file that does not open, in Consul's words."""
+    """Return the failure for a file that does not open."""
     if isinstance(exc, NotAPath):
-        return CommandFailed(f"Error opening snapshot file: {exc}")
-    return CommandFailed(f"Error opening snapshot file: open {source}: {(exc.strerror or str(exc)).lower()}")
+        return ActionFailed(Action("open the backup"), exc)
+    reason = (exc.strerror or str(exc)).lower()
+    return CommandFailed(Phrase("Cannot open the backup: {file}: {reason}", file=source, reason=reason))

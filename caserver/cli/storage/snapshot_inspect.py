@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
 
-from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.frame.failures import Action, ActionFailed
+from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, table
+from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
 from caserver.common.text.times import format_time
@@ -20,6 +21,8 @@ from caserver.server.providers.registry import config_formats
 from caserver.server.state.stored.model import CARoot
 from caserver.server.state.stored.sealed import sealed_key_id
 
+# Members that are lists -> the name and the text of the row for each item.
+_LISTS = {"Roots": ("Root", "{ID}  {Status}, expires {NotAfter}"), "LeftOut": ("Left out", "{What}: {Reason}")}
 _COLUMN = 11  # width of Consul's first column, without the gap
 
 
@@ -33,7 +36,7 @@ def inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
     except OSError as exc:
         raise unopened(source, exc) from exc
     except InvalidArchive as exc:
-        raise CommandFailed(f"Error verifying snapshot: {exc.detail}") from exc
+        raise ActionFailed(Action("verify the backup"), exc) from exc
     show_data(parsed, facts, _rows)
     if state and not meta.seal:
         complain("Warning: the snapshot has no seal, so caserver cannot restore it")
@@ -52,7 +55,7 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     try:
         _, state = decoded(encoded)
     except InvalidArchive as exc:  # the file is whole, and a later release may read it
-        complain(f"Warning: {exc.detail}")
+        complain(f"Warning: {translated(exc.detail)}")
         return saved
     counts = {"Tokens": len(state.acl.tokens), "Hosts": len(state.acl.hosts)}
     return {
@@ -86,7 +89,7 @@ def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
         }
         taken.configuration()
     except InvalidArchive as exc:  # the file is whole
-        complain(f"Warning: `caserver agent -restore` refuses this snapshot: {exc.detail}")
+        complain(f"Warning: `{command_name('server')} -restore` refuses this snapshot: {translated(exc.detail)}")
     return saved
 
 
@@ -101,8 +104,12 @@ def _roots(roots: Iterable[CARoot]) -> list[dict[str, str]]:
     ]
 
 
-def _rows(facts: Mapping[str, Any]) -> str:
-    rows = [(name.ljust(_COLUMN), str(value)) for name, value in facts.items() if not isinstance(value, list)]
-    rows += [("Root", "{ID}  {Status}, expires {NotAfter}".format(**root)) for root in facts.get("Roots", ())]
-    rows += [("Left out", "{What}: {Reason}".format(**each)) for each in facts.get("LeftOut", ())]
+def _rows(facts: Mapping[str, object]) -> str:
+    rows = []
+    for name, value in facts.items():
+        if isinstance(value, list):
+            label, template = _LISTS[name]
+            rows += [(label, template.format_map(item)) for item in value]
+        else:
+            rows.append((name.ljust(_COLUMN), str(value)))
     return table(rows) + "\n"
