@@ -13,10 +13,9 @@ from caserver.cli.frame.flags import Parsed, UsageError
 from caserver.cli.programs.server_flags import SERVER_FLAGS
 from caserver.common.environment import SystemClock, SystemEntropy
 from caserver.common.text.fields import Fault, fault_text, fold
-from caserver.errors import InvalidConfig
 from caserver.pki.spiffe import cluster_id_from
 from caserver.server.ca_settings.configuration import in_spelling_of, parse_initial
-from caserver.server.config.agent_config import AgentConfig, ConnectSettings
+from caserver.server.config.agent_config import AgentConfig, ConnectSettings, FaultyConfig
 from caserver.server.config.listener_tls import check_files
 from caserver.server.providers.builtin.factory import initial_root_faults
 from caserver.server.providers.registry import config_formats
@@ -62,13 +61,13 @@ def load_to_run(parsed: Parsed, environ: Mapping[str, str]) -> AgentConfig:
     extra = parsed.arguments
     try:
         return load(parsed, environ, extra)
-    except InvalidConfig as exc:
+    except FaultyConfig as exc:
         config = load(parsed, environ, extra, initialized=True)
         cluster_id = None if config.data_dir is None else cluster_of(config.data_dir)
         if cluster_id is None:
             raise
         remark = f"ignored, because cluster {cluster_id} is initialized already"
-        faults = [line.partition("; ")[0] for line in exc.detail.splitlines() if "ca_config" in line]  # no remedies
+        faults = [replace(fault, remedy="") for fault in exc.faults]
         return structs.replace(config, warnings=(*config.warnings, *(f"{fault} ({remark})" for fault in faults)))
 
 
@@ -87,4 +86,6 @@ def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initializ
     if found:
         spelled = {fold(key): key for key in connect.ca_config}
         named = [replace(each, field=f"ca_config.{spelled.get(fold(each.field), each.field)}") for each in found]
-        raise InvalidConfig(fault_text(in_spelling_of(connect.ca_config, named, formats[configuration.provider])))
+        faults = in_spelling_of(connect.ca_config, named, formats[configuration.provider])
+        headings = [Fault("ca_config", line) for line in faults[0].heading.splitlines() if line.strip()]
+        raise FaultyConfig(fault_text(faults), [*headings, *faults])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ipaddress
 import json
 import os
-import re
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -34,7 +33,7 @@ from caserver.cli.setup.init_report import add_command, conclude_files, report_s
 from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_cluster, restored_files
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
-from caserver.common.text.fields import Secret
+from caserver.common.text.fields import Fault, Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 from caserver.errors import InvalidConfig
@@ -42,7 +41,7 @@ from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, temp
 from caserver.pki.spiffe import choice_problem, cluster_id_from
 from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
-from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.agent_config import AgentConfig, FaultyConfig
 from caserver.server.config.servers import Peer
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.https_ca import HttpsCA
@@ -51,6 +50,7 @@ from caserver.server.keys.sealed_secret.sealing import Sealing
 
 # Leaves per second. With the default of 50, a revocation of 10,000 hosts takes four minutes; with more, it overloads small servers.
 _SIGNING_LIMIT = 300
+_FLAG_OF = {flag.key: f"-{flag.name}" for flag in (*CLUSTER_FLAGS, SECRET_FLAG)}
 
 
 def _servers(arguments: Sequence[str], faults: list[str]) -> dict[str, str]:
@@ -112,25 +112,32 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | 
         each.key: parsed.given[each.name] for each in CLUSTER_FLAGS if each.name in parsed.given
     }
     faults += [f"-{name}: no value; give one, or remove the flag" for name, each in parsed.given.items() if each == ""]
-    faults += [f"{key}: -1 is not a port; give a port number" for key, each in flags.items() if each == "-1"]
+    faults += [f"{_FLAG_OF[key]}: -1 is not a port; give a port number" for key, each in flags.items() if each == "-1"]
     flags |= {f"connect.ca_config.{key}": value for key, value in _ca_config(parsed, faults).items()}
     flags = {**defaults, **flags, "peer": peers, "tls.auto": True, "data_dir": "/var/lib/caserver"}
     try:
         config = AgentConfig.load([], flags=flags, environ={}, hostname=next(iter(servers)))
-    except InvalidConfig as exc:
-        lines = (line.removeprefix("flag: ") for line in exc.detail.splitlines())
-        faults += [line for line in lines if not line.startswith("node_name")]  # follows from the fault of a peer
+    except FaultyConfig as exc:
+        # A fault of node_name follows from the fault of a peer.
+        faults += [_for_flags(fault, flags) for fault in exc.faults if fault.field != "node_name"]
     if faults:
-        text = re.sub(r"(?m)^peer\.", "", "\n".join(map(printable, faults))).replace(
-            ", or -1 to turn the listener off", ""
-        )
-        text = re.sub(
-            r"(?m)^.*the secret is sealed.*$", "-secret-file: it is sealed; give -seal-with and -open-with", text
-        )
-        for each in (*CLUSTER_FLAGS, SECRET_FLAG):
-            text = re.sub(rf"(?m)(^|is also ){each.key}\b", rf"\1-{each.name}", text)
+        text = "\n".join(map(printable, faults))
         raise CommandFailed(listed_faults("Nothing was written:", InvalidConfig(text)))
     return replace(config, sealing=sealing)
+
+
+def _for_flags(fault: Fault, given: Mapping[str, object]) -> str:
+    """Translate a fault of the settings: the user has given flags and arguments, and knows no keys."""
+    if fault.field == "cluster_secret" and given.get(SECRET_FLAG.key):  # any other fault has the key of the file
+        return "-secret-file: it is sealed; give -seal-with and -open-with"
+    key, bracket, place = fault.field.partition("[")
+    field = _FLAG_OF.get(key, key.removeprefix("peer.")) + bracket + place
+    if not key.startswith("ports."):
+        return str(Fault(field, fault.problem, fault.remedy))
+    if given.get(key) == "0":  # init cannot turn a listener off
+        return str(Fault(field, fault.problem, "give a port number"))
+    problem = " ".join(_FLAG_OF.get(word, word) for word in fault.problem.split(" "))  # it may name another port
+    return str(Fault(field, problem, fault.remedy))
 
 
 def _blocks(config: AgentConfig, others: Sequence[Peer] = ()) -> str:

@@ -93,10 +93,10 @@ class Settings(Struct):
         self.origins[path] = origin(path)
 
     def located(self, fault: Fault) -> Fault:
-        """Return ``fault`` with the origin of the value in front of the key."""
+        """Return ``fault`` with the origin of its value."""
         key = fault.field.partition("[")[0] + "."  # the label of a block may have dots, too
         found = [path for path in self.origins if key.startswith(".".join(path) + ".")]
-        return replace(fault, field=f"{self.origins[max(found, key=len)]}: {fault.field}") if found else fault
+        return replace(fault, origin=self.origins[max(found, key=len)]) if found else fault
 
     def _read(self, key: str, value: object, origin: str) -> object:
         """Return a value in its plain spelling. One that cannot be read stays: its own check refuses it, if it has one."""

@@ -53,9 +53,11 @@ class Fault:
     problem: str
     remedy: str = ""
     heading: str = ""
+    origin: str = ""  # of the value, such as a file
 
     def __str__(self) -> str:
-        return f"{self.field}: {self.problem}" + (f"; {self.remedy}" if self.remedy else "")
+        start = f"{self.origin}: " if self.origin else ""
+        return f"{start}{self.field}: {self.problem}" + (f"; {self.remedy}" if self.remedy else "")
 
 
 def fault_text(faults: Sequence[Fault]) -> str:

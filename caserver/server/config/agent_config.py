@@ -64,6 +64,14 @@ _DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 CheckCA = Callable[["ConnectSettings"], object]  # raises InvalidConfig
 
 
+class FaultyConfig(InvalidConfig):
+    """An invalid configuration, with its faults as values."""
+
+    def __init__(self, detail: str, faults: Sequence[Fault] = ()) -> None:
+        super().__init__(detail)
+        self.faults = faults
+
+
 class ConnectSettings(msgspec.Struct, frozen=True):
     """Whether this cluster has a CA, and the configuration that initializes it."""
 
@@ -165,7 +173,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
         """Read ``paths`` (files, or directories of files) in order, then ``environ``, then ``flags``; the last one wins.
 
         ``flags`` maps dotted keys to values. It may also have ``dev``, ``rejoin``, ``hcl`` (texts that override everything)
-        and ``config_format`` (of all files, whatever their names). Raises InvalidConfig with one fault a line.
+        and ``config_format`` (of all files, whatever their names). Raises FaultyConfig with one fault a line.
         """
         given = dict(flags)
         dev, rejoin = bool(given.pop("dev", False)), bool(given.pop("rejoin", False))
@@ -182,7 +190,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
         config = _read(reader, check_ca, check_tls, rejoin=rejoin)
         faults = [*settings.faults, *map(settings.located, reader.faults)]
         if faults:
-            raise InvalidConfig("\n".join(map(str, faults)))
+            raise FaultyConfig("\n".join(map(str, faults)), faults)
         return config
 
 
@@ -319,6 +327,8 @@ def _connect(reader: ConfigReader, top: Fields, check_ca: CheckCA | None) -> Con
     if check_ca is not None and not fields.faults:
         try:
             check_ca(connect)
+        except FaultyConfig as exc:
+            reader.faults.extend(replace(fault, field=f"connect.{fault.field}") for fault in exc.faults)
         except InvalidConfig as exc:
             reader.faults.extend(_ca_faults(exc.detail))
     if not connect.enabled:
