@@ -26,7 +26,8 @@ _FORMAT = format_flag("text", "json")
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document: GrantChange = {**given_names(parsed)}
+    document: GrantChange = {}
+    document.update(given_names(parsed))
     if "ttl" in parsed.given:
         document["TTL"] = parsed.text("ttl")
     if "key-type" in parsed.given:

@@ -9,6 +9,8 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.frame.flags import CommandFailed, UsageError
+from caserver.cli.printers.printer import printing_with
+from caserver.cli.released.printer import KeptNamePrinter
 from tests.testkit.cli import installing
 from tests.testkit.cli.installing import AGENT, SECRET, STORED, UNIT, WEB, WORKLOAD, edit, left, reported
 
@@ -16,6 +18,13 @@ server = installing.server
 
 admin, folder, join_flag, system = installing.admin, installing.folder, installing.join_flag, installing.system
 HOST = {WORKLOAD, "var/lib/caserver-workload/host.key", "var/lib/caserver-workload/joined.json"}
+
+
+@pytest.fixture(autouse=True)
+def _printer():
+    """Install the printer that the dispatcher chooses for `uninstall`."""
+    with printing_with(KeptNamePrinter({})):
+        yield
 
 
 def test_the_server_stops_and_all_its_data_stays_for_the_next_install(server, folder, capsys):
