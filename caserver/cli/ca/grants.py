@@ -27,7 +27,7 @@ _FORMAT = format_flag("text", "json")
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document: GrantChange = {}
-    document.update(given_names(parsed))
+    document = {**document, **given_names(parsed)}
     if "ttl" in parsed.given:
         document["TTL"] = parsed.text("ttl")
     if "key-type" in parsed.given:
