@@ -29,7 +29,6 @@ from caserver.pki.dns_names import is_label
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Leaf, Root, Roots, SignRequest
 
-CONFIGURATION = "/v1/connect/ca/configuration"
 # The fields that Consul's client sends and prints, in its order.
 TOP_LEVEL: Mapping[str, object] = {
     "Provider": "",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import os
+import re
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -134,7 +135,7 @@ def _for_flags(fault: Fault, given: Mapping[str, object]) -> str:
     field = _FLAG_OF.get(key, key.removeprefix("peer.")) + bracket + place
     if not key.startswith("ports."):
         return str(Fault(field, fault.problem, fault.remedy))
-    if given.get(key) == "0":  # init cannot turn a listener off
+    if re.fullmatch("[+-]?0+", str(given.get(key))):  # init cannot turn a listener off
         return str(Fault(field, fault.problem, "give a port number"))
     problem = " ".join(_FLAG_OF.get(word, word) for word in fault.problem.split(" "))  # it may name another port
     return str(Fault(field, problem, fault.remedy))
