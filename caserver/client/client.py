@@ -5,11 +5,9 @@ Errors have the texts of Consul's client, because scripts match on them.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import ssl
-import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -18,7 +16,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
-from caserver.client.failures import ClientError, ConnectionCode, ConnectionFailed, NotConnected, UnexpectedResponse
+from caserver.client.failures import (
+    ClientError,
+    ConnectionCode,
+    ConnectionFailed,
+    NotConnected,
+    UnexpectedResponse,
+    decoded_json,
+)
 from caserver.commands import System
 from caserver.common.net import error_headers, signs_of_life
 from caserver.common.net.host_port import host_port
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
 
     from caserver.client.connection import Connection, Kept
     from caserver.client.tunnel import Route
+    from caserver.common.notes import Note
 
 __all__ = [
     "ANSWER_MAX",
@@ -62,10 +68,10 @@ CONNECT_TIMEOUT = 5.0  # seconds
 READ_TIMEOUT = 60.0
 ANSWER_MAX = 64 << 20  # bytes; real documents are far smaller
 _AGENT = "caserver"
-_HTTP_OK, _HTTP_ACCEPTED, _HTTP_ERROR, _HTTP_FAILED = 200, 202, 400, 500
+_HTTP_OK = 200
+_HTTP_ERROR = 400
 _KEEPING = (_HTTP_OK, 429)  # answers after which the connection stays; a handshake would add to an overload
 _NOT_PASSED = (403, 500, 502, 503, 504)  # statuses of the error pages of proxies
-_RETRY_PAUSE = 0.25  # seconds
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TOKEN = re.compile(r"[\x20-\x7e]*")
 _UNFIT = re.compile(r"[\x00-\x20\x7f]")  # in an address; urlsplit silently drops some of them
@@ -147,14 +153,7 @@ class Answer:
 
     def json(self) -> Any:
         """Return the decoded body; ClientError if it is not JSON."""
-        return _decoded(self.body)
-
-
-def _decoded(body: bytes | str) -> Any:
-    try:
-        return json.loads(body)
-    except ValueError as exc:
-        raise ClientError("the answer is not JSON", "is this the address of a caserver or Consul agent?") from exc
+        return decoded_json(self.body)
 
 
 class Client:
@@ -271,32 +270,17 @@ class Client:
         address: str,
         *,
         timeout: float = 600.0,
-        progress: Callable[[str], None] | None = None,
+        progress: Callable[[Note], None] | None = None,
         **query: str,
     ) -> Answer:
         """Add a running server, and wait until it is listed; no attempt begins after ``timeout`` seconds.
 
         It tries again after elections and unknown outcomes. ``progress`` gets each new reason for the wait.
         """
-        until, reason = time.monotonic() + timeout, ""
-        while True:
-            before = reason
-            try:
-                return self.call("PUT", "/v1/operator/raft/peer", query={**query, "id": name, "address": address})
-            except UnexpectedResponse as exc:
-                if exc.status != _HTTP_ACCEPTED and exc.status < _HTTP_FAILED:
-                    raise
-                reason = _decoded(exc.text)["Progress"] if exc.status == _HTTP_ACCEPTED else str(exc)
-            except ConnectionFailed as exc:
-                if not reason:  # this agent has never answered
-                    raise
-                reason = str(exc)
-            if time.monotonic() >= until:
-                remedy = "correct that, and repeat the command; if the new server has caught up, keep its data_dir"
-                raise ClientError(f"the addition of {name} is not confirmed after {timeout:g} s: {reason}", remedy)
-            if progress is not None and reason != before:
-                progress(reason)
-            time.sleep(_RETRY_PAUSE)
+        from caserver.client.peer_wait import until_listed  # noqa: PLC0415 - daily commands load this module
+
+        attempt = partial(self.call, "PUT", "/v1/operator/raft/peer", query={**query, "id": name, "address": address})
+        return until_listed(attempt, name, timeout, progress)
 
     def remove_peer(self, **query: str) -> Answer:
         """Remove a server by ``id`` or ``address``."""

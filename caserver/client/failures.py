@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from enum import StrEnum
+from typing import Any
 
 from caserver.common.former_sentences.errors import code_of_answer
 from caserver.errors import ErrorCode, known_code
@@ -82,3 +84,11 @@ class ConnectionFailed(ClientError):
 
 class NotConnected(ConnectionFailed):
     """There was no connection, so the request was not sent."""
+
+
+def decoded_json(body: bytes | str) -> Any:
+    """Return the JSON of an answer; ClientError if it has none."""
+    try:
+        return json.loads(body)
+    except ValueError as exc:
+        raise ClientError("the answer is not JSON", "is this the address of a caserver or Consul agent?") from exc

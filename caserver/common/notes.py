@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Self
 
 from caserver.common.note_codes import NoteCode
@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from caserver.common.answers.ca import Coded
 
 NoteValue = str | int | bool | list[str] | None
+LISTED_MAX = 100  # names in a value, so that an answer stays small in a large fleet
 
 
 class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
@@ -26,11 +27,16 @@ class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
         """``values`` are those that the code declares."""
         note = super().__new__(cls, text)
         note.code = code
-        note.values = values
+        note.values = {name: value[:LISTED_MAX] if isinstance(value, list) else value for name, value in values.items()}
         return note
 
     def __reduce__(self) -> tuple[object, ...]:
         return Note, (self.code, str(self)), vars(self)
+
+    @classmethod
+    def other(cls, text: str) -> Self:
+        """Return the note for a sentence whose facts are unknown."""
+        return cls(NoteCode.OTHER, text)
 
     @classmethod
     def received(cls, text: str, coded: Coded) -> Self:
@@ -38,7 +44,7 @@ class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
         try:
             return cls(NoteCode(coded["Code"]), text, **coded["Values"])
         except ValueError:
-            return cls(NoteCode.OTHER, text)
+            return cls.other(text)
 
     @property
     def coded(self) -> Coded:
@@ -61,3 +67,14 @@ class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
         """Return a value that is a list; empty if it is absent."""
         found = self.values.get(name)
         return found if isinstance(found, list) else ()
+
+
+NO_NOTE = Note.other("")  # false, like any empty text
+
+
+def distinct(notes: Iterable[Note]) -> tuple[Note, ...]:
+    """Return the notes in their order, without those that repeat the facts of an earlier one."""
+    first: dict[str, Note] = {}
+    for note in notes:
+        first.setdefault(note.key, note)
+    return tuple(first.values())

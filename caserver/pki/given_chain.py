@@ -10,6 +10,8 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from msgspec import Struct
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text import forms
 from caserver.common.text.fields import format_go_duration
 from caserver.common.text.times import format_time
@@ -137,16 +139,25 @@ def _subject_limit(authority: x509.Certificate) -> str | None:
     )
 
 
-def strict_warnings(intermediates: Sequence[str], root: str) -> Iterator[str]:
+def strict_warnings(intermediates: Sequence[str], root: str) -> Iterator[Note]:
     """Name what only some verifiers reject. A mesh without them works, and companies cannot change their roots for it."""
     *path, anchor = map(load_certificate, (*intermediates, root))
     for each in (*path, anchor):
         if lacking := ", ".join(_strict_lacks(each, is_anchor=each == anchor)):
-            yield f"{named(each)} lacks {lacking}, so strict verifiers reject the leaves, such as Python 3.13 by default"
+            yield Note(
+                NoteCode.STRICT_VERIFIERS_REJECT,
+                f"{named(each)} lacks {lacking}, so strict verifiers reject the leaves, such as Python 3.13 by default",
+                certificate=named(each),
+                lacks=lacking,
+            )
         if each != anchor and (fault := key_usage_fault(each)):
-            yield fault
+            yield Note(NoteCode.KEY_USAGE_MISSING, fault, certificate=named(each))
         if limits := directory_names(extension(each, x509.NameConstraints)):
-            yield f"{named(each)} has the Name Constraint {shown(limits[0])}, so programs with rustls may reject the leaves"
+            yield Note(
+                NoteCode.RUSTLS_MAY_REJECT,
+                f"{named(each)} has the Name Constraint {shown(limits[0])}, so programs with rustls may reject the leaves",
+                certificate=named(each),
+            )
         yield from go_warnings(each)
 
 

@@ -18,6 +18,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtensionOID
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import printable
 from caserver.pki.certificates import cross_sign, extension, key_id, load_certificate, with_name
 from caserver.pki.chain import leads_to, named, same_authority, time_fault, unknown_critical_extensions
@@ -85,7 +87,7 @@ def planned_warnings(
     signer: str = "",
     listed: Sequence[str] = (),
     names: Sequence[x509.GeneralName] = (),
-) -> list[str]:
+) -> list[Note]:
     """Return all warnings for leaves with these names that will carry ``chain`` and ``links``, in the words of the proof.
 
     A blank link stands for the copy of ``root`` that ``signer`` will cross-sign. ``listed`` are the other roots of the bundle.
@@ -197,20 +199,22 @@ def for_cross_signing(root_pem: str, above: Iterable[str]) -> str:
     return root_pem
 
 
-def csr_warnings(pem: str) -> tuple[str, ...]:
+def csr_warnings(pem: str) -> tuple[Note, ...]:
     """Return what to change in the CSR of an intermediate before somebody signs it."""
     if (host := host_in(x509.load_pem_x509_csr(pem.encode()).subject)) is None:
         return ()
-    warning = (
+    warning = Note(
+        NoteCode.COMMON_NAME_LIKE_HOST,
         f"Java takes the common name {host.value} for a host name, and rejects leaves if the Name Constraints of a "
-        'higher CA exclude it; a name with a space is safe: caserver connect ca csr -subject="/CN=Mesh CA"'
+        'higher CA exclude it; a name with a space is safe: caserver connect ca csr -subject="/CN=Mesh CA"',
+        name=str(host.value),
     )
     return (warning,)
 
 
-def java_warning(fault: str) -> str:
+def java_warning(fault: str) -> Note:
     """Return the warning of a plan. A mesh without Java works, so the change is not refused."""
-    return f"Java services reject new leaves: {fault}"
+    return Note(NoteCode.JAVA_REJECTS, f"Java services reject new leaves: {fault}", reason=fault)
 
 
 def _has_other_encoding(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:

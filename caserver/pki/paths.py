@@ -16,6 +16,8 @@ from cryptography.hazmat.primitives.asymmetric.padding import MGF1, PSS
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtensionOID
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, has_mldsa_signature, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
 from caserver.pki.keys import STRONG_HASHES
@@ -99,16 +101,18 @@ def _encoding_problems(authority: x509.Certificate) -> Iterator[str]:
             yield from form_problems(each.value, critical=each.critical)
 
 
-def go_warnings(authority: x509.Certificate) -> Iterator[str]:
+def go_warnings(authority: x509.Certificate) -> Iterator[Note]:
     """Name what Go rejects in a CA certificate that is still accepted, because running clusters may have it."""
     for each in authority.extensions:
         is_strict = each.critical and isinstance(each.value, x509.SubjectAlternativeName)
         if is_strict and all(
             isinstance(name, x509.OtherName | x509.RegisteredID | x509.DirectoryName) for name in each.value
         ):
-            yield (
+            yield Note(
+                NoteCode.GO_REJECTS,
                 f"Go services reject new leaves: {named(authority)} has a critical Subject Alternative Name without a DNS "
-                "name, URI, IP address or mail address; have it signed with subjectAltName not critical"
+                "name, URI, IP address or mail address; have it signed with subjectAltName not critical",
+                certificate=named(authority),
             )
 
 

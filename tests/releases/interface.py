@@ -165,6 +165,7 @@ def _settings():
 def offered():
     """Return the lines of the present code."""
     from caserver.cli import VERBS
+    from caserver.common.note_codes import NoteCode
     from caserver.common.settings.sources import CLIENT_VARIABLES
     from caserver.common.telemetry.metrics import METRICS, Reading, former
     from caserver.common.text.setting import keys_of
@@ -185,6 +186,7 @@ def offered():
         *(f"setting workload {each}" for each in keys_of((*AGENT_SETTINGS, *SERVICE_SETTINGS))),
         *(f"setting signer {each}" for each in keys_of(signer.SETTINGS)),
         *(f"degraded {each}" for each in CODES),
+        *(f"note {code} {name}".strip() for code in NoteCode for name in ("", *code.value_names)),
         *(f"variable {each}" for each in CLIENT_VARIABLES),
         *(f"script devcluster {each}" for each in devcluster),
     }

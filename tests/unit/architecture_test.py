@@ -66,6 +66,8 @@ ROOMS = {
     "common": (
         "settings",
         "former_sentences",
+        "notes",
+        "note_codes",
         "join_string",
         "holder_times",
         "host_times",

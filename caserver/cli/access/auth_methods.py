@@ -49,6 +49,7 @@ RULES = Collection("binding rule", "binding-rules", routes.DELETE_ACL_BINDING_RU
 def _write(acl: ACL, action: Phrase, route: Endpoint[WrittenT, BodyT], body: BodyT) -> WrittenT:
     """Store an auth method or a binding rule, and print the warnings of the server."""
     written = acl.ask(action, route, body=body, query={"check": ""})
+    written.pop("WarningCodes", None)
     for warning in written.pop("Warnings", ()):
         complain(f"Warning: {translated(warning)}")
     return written

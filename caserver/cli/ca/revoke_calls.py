@@ -81,9 +81,11 @@ def _unreachable_partners(api: API) -> Iterator[Note]:
         for partner in api.ask(Action("list the partners"), routes.GET_CA_PARTNERS).get("Partners", ()):
             if partner["Error"] and partner["TrustsUs"]:
                 yield Note(
-                    NoteCode.OTHER,
+                    NoteCode.PARTNER_UNREACHABLE,
                     f"the last fetch from the partner {partner['TrustDomain']} has failed ({partner['Error']}). "
                     "The revocation waits for its confirmation; repair that first, or -force cuts it off",
+                    partner=partner["TrustDomain"],
+                    reason=partner["Error"],
                 )
 
 

@@ -18,6 +18,8 @@ from caserver.cli.printers.output import complain, escaped, format_flag, show, t
 from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import show_data
 from caserver.client import ClientError, UnexpectedResponse
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
@@ -134,10 +136,10 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
         "it is safe to end it with Ctrl-C, and to repeat it."
     )
 
-    def progress(reason: str) -> None:
+    def progress(reason: Note) -> None:
         nonlocal hint
         complain(translated(reason))
-        if hint and reason.startswith(f"{name} is not connected"):
+        if hint and reason.code is NoteCode.PEER_NOT_CONNECTED:
             complain(hint)
             hint = ""
 

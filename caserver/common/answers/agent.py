@@ -50,7 +50,7 @@ class KeptSetting(TypedDict):
 
     Setting: str
     Remedy: str
-    RemedyCode: NotRequired[ca.Coded]
+    RemedyCode: ca.Coded
 
 
 class Reloaded(TypedDict):

@@ -11,6 +11,7 @@ class CSR(TypedDict):
 
     CSR: str
     Warnings: list[str]
+    WarningCodes: list[Coded]
 
 
 class Cleanup(TypedDict):
@@ -120,10 +121,10 @@ class Plan(TypedDict):
     ModifyIndex: int
     Permissions: list[str]
     Rotation: RootChange | None
+    WarningCodes: list[Coded]
+    StepCodes: list[Coded]
+    EffectCodes: list[Coded]
     Trial: NotRequired[TrialResult]
-    WarningCodes: NotRequired[list[Coded]]
-    StepCodes: NotRequired[list[Coded]]
-    EffectCodes: NotRequired[list[Coded]]
 
 
 class Root(TypedDict):

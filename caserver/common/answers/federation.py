@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
 
 
 class BundlesRequest(TypedDict):
@@ -57,6 +60,7 @@ class PartnerResult(TypedDict):
     """Result of a change."""
 
     Warnings: list[str]
+    WarningCodes: list[ca.Coded]
     Partner: NotRequired[Partner]
 
 

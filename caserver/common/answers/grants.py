@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NotRequired, TypedDict
+from typing import TYPE_CHECKING, NotRequired, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
 
 
 class GrantChange(TypedDict):
@@ -22,6 +25,8 @@ class GrantResult(TypedDict):
     Grant: ServiceGrant
     Effects: list[str]
     Warnings: list[str]
+    EffectCodes: list[ca.Coded]
+    WarningCodes: list[ca.Coded]
 
 
 class GrantedLeaf(TypedDict):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 if TYPE_CHECKING:
-    from caserver.common.answers import holders
+    from caserver.common.answers import ca, holders
 
 
 class BarAnswer(TypedDict):
@@ -50,6 +50,7 @@ class HostAnswer(TypedDict):
     CreateIndex: int
     ModifyIndex: int
     Warnings: NotRequired[list[str]]
+    WarningCodes: NotRequired[list[ca.Coded]]
     LastContact: NotRequired[str]
     Presence: NotRequired[str]
     AwaySince: NotRequired[str]
@@ -120,6 +121,7 @@ class MachineStringAnswer(TypedDict):
     Join: str
     ServerNames: list[str]
     Warnings: list[str]
+    WarningCodes: list[ca.Coded]
 
 
 class PrincipalAnswer(TypedDict):

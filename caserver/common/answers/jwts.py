@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
 
 
 class Discovery(TypedDict):
@@ -28,6 +31,7 @@ class Issuer(TypedDict):
     Keys: list[IssuerKey]
     NextRotationAt: str | None
     Warnings: list[str]
+    WarningCodes: list[ca.Coded]
 
 
 class IssuerChange(TypedDict):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Literal, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
 
 
 class AuthMethodAnswer(TypedDict):
@@ -18,6 +21,7 @@ class AuthMethodAnswer(TypedDict):
     CreateIndex: int
     ModifyIndex: int
     Warnings: NotRequired[list[str]]
+    WarningCodes: NotRequired[list[ca.Coded]]
 
 
 class AuthMethodChange(TypedDict):
@@ -44,6 +48,7 @@ class BindingRuleAnswer(TypedDict):
     CreateIndex: int
     ModifyIndex: int
     Warnings: NotRequired[list[str]]
+    WarningCodes: NotRequired[list[ca.Coded]]
 
 
 class BindingRuleChange(TypedDict):

@@ -23,10 +23,10 @@ class RevocationStatus(TypedDict):
     Unknown: str
     PodSeconds: int
     PodAdvice: list[str]
-    StolenCodes: NotRequired[list[ca.Coded]]
-    StepCodes: NotRequired[list[ca.Coded]]
-    WarningCodes: NotRequired[list[ca.Coded]]
-    PodAdviceCodes: NotRequired[list[ca.Coded]]
+    StolenCodes: list[ca.Coded]
+    StepCodes: list[ca.Coded]
+    WarningCodes: list[ca.Coded]
+    PodAdviceCodes: list[ca.Coded]
     Step: NotRequired[str]
     Confirmed: NotRequired[int]
     Unchecked: NotRequired[int]

@@ -82,6 +82,7 @@ class Keyring(TypedDict):
     Nodes: list[KeyringNode]
     Keys: list[KeyringKey]
     BeforeRemoval: list[str]
+    BeforeRemovalCodes: list[ca.Coded]
     NextStep: str
     NextStepCode: ca.Coded | None
     NewKeys: list[str]
@@ -157,6 +158,7 @@ class PeerAdded(TypedDict):
 
     Servers: list[str]
     Progress: str
+    ProgressCode: ca.Coded | None
 
 
 class RaftConfiguration(TypedDict):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypedDict
+from typing import TYPE_CHECKING, Literal, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
 
 
 class RestoreChange(TypedDict):
@@ -19,3 +22,4 @@ class RestoreReport(TypedDict):
 
     Changes: list[RestoreChange]
     Warnings: list[str]
+    WarningCodes: list[ca.Coded]

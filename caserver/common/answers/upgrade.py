@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import TYPE_CHECKING, TypedDict
+
+if TYPE_CHECKING:
+    from caserver.common.answers import ca
 
 
 class ServerRelease(TypedDict):
@@ -21,3 +24,4 @@ class UpgradeStatus(TypedDict):
     MaxLevel: int
     Hint: str
     Servers: list[ServerRelease]
+    HintCode: ca.Coded | None

@@ -42,7 +42,11 @@ _SENTENCES = (
     (NoteCode.CONNECTIONS_STAY_OPEN, r"connections that are open stay open.*"),
     (NoteCode.ROOTS_READ_AT_START, r"programs that read roots only at their start.*"),
     (NoteCode.HOST_CAN_LOG_IN, r"the token comes from a login of the host .* -host=(?P<host>\S+)"),
-    (NoteCode.SUBJECT_CAN_LOG_IN, r"the token comes from a login.*"),
+    (
+        NoteCode.SUBJECT_CAN_LOG_IN,
+        r"the token comes from a login, and its subject (?:\(none\)|(?P<subject>.*)) can log in again .*",
+    ),
+    (NoteCode.SUBJECT_CAN_LOG_IN, r"the token comes from a login.*"),  # release 0.3.0
     (NoteCode.BACK_UP_AFTERWARDS, r".*; after the withdrawal, run: caserver snapshot save FILE"),
     (NoteCode.RESTART_FOR_ROOTS, r"Programs that read roots only at their start.*"),
     (NoteCode.REJECTION_WITHOUT_RESTART, r"Otherwise they reject leaves.*"),
@@ -55,8 +59,10 @@ _SENTENCES = (
         r"pods accept the stolen leaves for up to (?P<seconds>\d+) s after the withdrawal.*",
     ),
     (NoteCode.PARTNERS_CONFIRM, rf"the servers of {_PARTNERS} confirm the withdrawal.*"),
+    (NoteCode.PARTNERS_CONFIRM, r"a partner accepts the stolen leaves until it has fetched .*"),  # release 0.3.0
     (NoteCode.PARTNERS_DROP_ROOT, rf"{_PARTNERS} drop the old root within a minute after the withdrawal.*"),
     (NoteCode.REMOVE_FORMER_SECRETS, r"Round 3 .*"),
+    (NoteCode.PEER_NOT_CONNECTED, r"(?P<server>\S+) is not connected: .*"),
     (NoteCode.SECRET_NOT_OPENED, r"the server goes on, but (?P<reason>.*)"),
 )
 
@@ -94,4 +100,4 @@ def derived(text: str) -> Note:
         if found := re.fullmatch(pattern, text, re.DOTALL):
             values = {name: _READERS.get(name, str)(part) for name, part in found.groupdict("").items()}
             return Note(code, text, **values)
-    return Note(NoteCode.OTHER, text)
+    return Note.other(text)

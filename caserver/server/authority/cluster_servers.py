@@ -9,6 +9,8 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import LIMIT
@@ -101,7 +103,8 @@ class ClusterServers:
                 raise Conflict(f"{name} has the address {address}: give another one, or first remove {name}")
         answer = await self._change("AddPeer", AddServer(request.name, address), str(address))
         if answer.verdict is Verdict.WAITING:
-            return PeersChanged(tuple(self._log.leadership.servers), answer.reason)
+            code = NoteCode.PEER_NOT_CONNECTED if answer.lacks_link else NoteCode.PEER_NOT_LISTED_YET
+            return PeersChanged(tuple(self._log.leadership.servers), Note(code, answer.reason, server=request.name))
         return PeersChanged(tuple(sorted({*self._log.leadership.servers, answer.name})))
 
     async def _remove(self, request: RemovePeer, _attempt: Attempt) -> PeersChanged:

@@ -14,6 +14,8 @@ import structlog
 
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.errors import CaserverError, DeviceBusy, InvalidConfig, NotLeader, ProviderUnavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.device_sharing import DeviceSharing
@@ -127,7 +129,7 @@ class KeyReach:
         is_known = common_level(self._log.leadership) >= ReadDeviceUse.operation.level
         return DeviceBusy(detail) if is_known else NotLeader(detail)
 
-    async def try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[str, ...]:
+    async def try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[Note, ...]:
         """Make a key, test it on all servers, and destroy it. Return the warnings that a rotation would have.
 
         The trial goes on if the caller is cancelled, because it must destroy its key.
@@ -145,7 +147,7 @@ class KeyReach:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[str, ...]:
+    async def _try_new_key(self, provider: str, key_type: str, bits: int, *, force: bool) -> tuple[Note, ...]:
         if (device := self._providers[provider].device) is None:
             return ()
         async with device.trial(self._log.state.cluster_id or "", key_type, bits) as key:
@@ -174,7 +176,7 @@ class KeyReach:
             if (problem := await self._tested(check)) and await self._hand_over(check):
                 raise NotLeader(problem)
 
-    async def survey(self, check: CheckKey, *, force: bool = False) -> tuple[str, ...]:
+    async def survey(self, check: CheckKey, *, force: bool = False) -> tuple[Note, ...]:
         """Return a warning for each other server that cannot use a key; InvalidConfig if they are a majority.
 
         Such a majority could be left alone, and then sign nothing. If it cannot sign today either, nothing is lost.
@@ -192,8 +194,15 @@ class KeyReach:
             await self._clock.sleep(pauses.pop(0))
         unknown = (name for name, answer in zip(names, answers, strict=True) if answer is None)
         return (
-            *(each.problem for each in unable),
-            *(f"{name} did not answer whether it reaches the device; run `doctor` when it is back" for name in unknown),
+            *(Note(NoteCode.SERVER_CANNOT_SIGN, answer.problem, reason=answer.problem) for answer in unable),
+            *(
+                Note(
+                    NoteCode.DEVICE_UNCHECKED,
+                    f"{name} did not answer whether it reaches the device; run `doctor` when it is back",
+                    server=name,
+                )
+                for name in unknown
+            ),
         )
 
     async def _answer(self, _caller: Caller, check: CheckKey) -> KeyChecked:

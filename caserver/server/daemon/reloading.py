@@ -16,6 +16,8 @@ from msgspec.structs import fields, replace
 
 from caserver.common.awaiting import shielded
 from caserver.common.environment import Clock, Workers
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.times import format_time
 from caserver.errors import Corrupt, InvalidConfig, ReloadFailed
 from caserver.server.api.documents.agent import KeptSetting, Reloaded
@@ -118,8 +120,8 @@ class Reloading:
                 _log.warning(f"{each.setting}: changed, but not applied: {each.remedy}")
             if unopened:
                 _log.warning("the next start could not open the secret", reason=unopened)
-                remedy = f"the server goes on, but {unopened}"
-                found = replace(found, kept=(*found.kept, KeptSetting("cluster_secret", remedy)))
+                remedy = Note(NoteCode.SECRET_NOT_OPENED, f"the server goes on, but {unopened}", reason=unopened)
+                found = replace(found, kept=(*found.kept, KeptSetting.of("cluster_secret", remedy)))
             self.config, self.endpoints = config, endpoints
             if secrets is not None:
                 await shielded(asyncio.ensure_future(secrets.change(keyring)))  # also if the caller leaves
@@ -206,15 +208,16 @@ def _with_first_configuration(current: ConnectSettings, fresh: ConnectSettings) 
 def _kept(name: str, current: AgentConfig, fresh: AgentConfig) -> KeptSetting:
     if name == "connect" and current.connect.pkcs11 != fresh.connect.pkcs11:
         name = "connect.pkcs11"
-    return KeptSetting(_KEYS.get(name, name), _remedy(name))
+    return KeptSetting.of(_KEYS.get(name, name), _remedy(name))
 
 
-def _remedy(name: str) -> str:
+def _remedy(name: str) -> Note:
     if name == "tls":
-        return "restart the agent to turn HTTPS on or off"
+        return Note(NoteCode.RESTART_SERVER, "restart the agent to turn HTTPS on or off")
     if name == "connect":
-        return (
+        return Note(
+            NoteCode.ONLY_FOR_NEW_CLUSTER,
             "it configures a new cluster only; change the CA with `caserver connect ca set-config`. To allow a new "
-            "file for Vault, restart the agent first"
+            "file for Vault, restart the agent first",
         )
-    return "restart the agent to use it"
+    return Note(NoteCode.RESTART_SERVER, "restart the agent to use it")

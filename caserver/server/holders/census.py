@@ -17,6 +17,8 @@ from typing import Protocol
 from msgspec import field
 from msgspec.structs import replace
 
+from caserver.common import notes
+from caserver.common.note_codes import NoteCode
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
@@ -43,9 +45,10 @@ _HOLDERS_PER_SECOND = 2000  # holders that lengthen the pause by a second; repea
 _PAUSE_MAX = 10.0  # seconds
 _NAMED_MAX = 3  # hosts in a reason
 
-AFTER_RESTORE = (
+AFTER_RESTORE = notes.Note(
+    NoteCode.HOLDERS_UNKNOWN_AFTER_RESTORE,
     "a holder that got its first leaf after the restored backup is known only if it reports; one that does not run, or "
-    "whose token the backup lacks, is cut off and keeps the old roots"
+    "whose token the backup lacks, is cut off and keeps the old roots",
 )
 
 _Key = tuple[str, Holder]  # with the service first

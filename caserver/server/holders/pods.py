@@ -13,6 +13,8 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.pod_times import PROJECTION, REFRESH_DELAY, REFRESH_MARGIN
 from caserver.common.text.quoting import first_few
 from caserver.server.holders.identity import Holder, Kind
@@ -22,8 +24,10 @@ from caserver.server.state.stored.value import Value
 
 PODS_LEVEL = 3
 
-OLD_ROOTS = (
-    f"pods accept the stolen leaves for up to {PROJECTION} s after the withdrawal, and longer while no signer runs"
+OLD_ROOTS = Note(
+    NoteCode.PODS_KEEP_OLD_ROOTS,
+    f"pods accept the stolen leaves for up to {PROJECTION} s after the withdrawal, and longer while no signer runs",
+    seconds=PROJECTION,
 )
 RESTARTED = ("deployment", "statefulset", "daemonset")  # kinds that ``kubectl rollout restart`` knows
 _KEPT = 3  # delivered leaves for each projection
@@ -150,7 +154,7 @@ class PodWait(Struct, frozen=True):
     seconds: int = 0  # until all pods have new leaves without a restart; overdue and unserved pods do not count
     overdue: int = 0  # pods that should have a new leaf by now
     unserved: int = 0  # pods without a signer; a revoked thief may have made them up
-    restarts: tuple[str, ...] = ()  # commands that replace the pods
+    restarts: tuple[Note, ...] = ()  # commands that replace the pods
     unnamed: int = 0  # workloads that the commands leave out
 
     @classmethod
@@ -168,11 +172,15 @@ class PodWait(Struct, frozen=True):
             seconds=max([0, *(each.renewed_by - now for each in served)]),
             overdue=len(with_signer - {each.holder for each in served if each.renewed_by > now}),
             unserved=len(pods - with_signer),
-            restarts=tuple(f"{verb} {' '.join(names)}{comment}" for (comment, verb), names in groups.items()),
+            restarts=tuple(_restart(verb, names, comment) for (comment, verb), names in groups.items()),
             unnamed=max(0, len(targets) - _NAMED_MAX),
         )
 
-    def lines(self, heading: str = "Pods get new leaves only when their kubelet asks") -> tuple[str, ...]:
+    def lines(
+        self,
+        code: NoteCode = NoteCode.PODS_RENEW_LATE,
+        heading: str = "Pods get new leaves only when their kubelet asks",
+    ) -> tuple[Note, ...]:
         """Return the time and the commands for operators; nothing without pods."""
         if not self.pods:
             return ()
@@ -180,14 +188,22 @@ class PodWait(Struct, frozen=True):
         times = [f"{waiting} within {ceil(self.seconds / 60)} min"] if waiting else []
         times += [f"{self.overdue} overdue, so check their nodes and the signer"] if self.overdue else []
         times += [f"{self.unserved} without a signer whose token allows their service"] if self.unserved else []
-        more = f"and {self.unnamed} more; after a rotation, `caserver connect ca leaves -root=former` names their pods"
-        return (
-            f"{heading}: {'; '.join(times)}." + (" To be faster, restart them:" if self.restarts else ""),
-            *(f"  {each}" for each in (*self.restarts, *([more] if self.unnamed else []))),
+        text = f"{heading}: {'; '.join(times)}." + (" To be faster, restart them:" if self.restarts else "")
+        summary = Note(code, text, waiting=waiting, seconds=self.seconds, overdue=self.overdue, unserved=self.unserved)
+        if not self.unnamed:
+            return summary, *self.restarts
+        more = (
+            f"  and {self.unnamed} more; after a rotation, `caserver connect ca leaves -root=former` names their pods"
         )
+        return summary, *self.restarts, Note(NoteCode.MORE_WORKLOADS, more, count=self.unnamed)
 
 
 NO_PODS = PodWait()
+
+
+def _restart(command: str, workloads: list[str], comment: str) -> Note:
+    line = f"  {command} {' '.join(workloads)}" + (f"  # {comment}" if comment else "")
+    return Note(NoteCode.RESTART_PODS, line, command=command, workloads=workloads, comment=comment)
 
 
 def _target(leaf: PodReceipt) -> tuple[str, str, str]:
@@ -197,7 +213,7 @@ def _target(leaf: PodReceipt) -> tuple[str, str, str]:
         facts.append(f"in {pod.cluster_name}")
     if isinstance(leaf, ServedPod) and leaf.signers:
         facts.append(named_signers(leaf.signers))
-    comment = f"  # {'; '.join(facts)}" if facts else ""
+    comment = "; ".join(facts)
     if pod.workload.partition("/")[0] in RESTARTED:
         return comment, f"kubectl -n {pod.namespace} rollout restart", pod.workload
     return comment, "# replace by hand:", f"{pod.namespace}/{pod.name}"

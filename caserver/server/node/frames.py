@@ -1,6 +1,7 @@
 """Frames between servers: JSON, encoded and decoded by msgspec from the declarations in ``server.operations``.
 
 A frame can hold a caller's token in clear text. It travels only inside mutual TLS, and no error message quotes it.
+A ``Note`` travels as its sentence, and from ``CODES_LEVEL`` on as an object with its code and values.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from caserver.common.former_sentences.notes import derived
+from caserver.common.notes import Note, NoteValue
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, ErrorCode, InvalidRequest
 from caserver.server.acl.permissions import Caller
@@ -23,19 +26,42 @@ VERSION = 6  # for all levels; servers with different ones refuse each other
 _UNREADABLE = "a frame between servers does not fit"  # every release begins this refusal with the same words
 
 
+class _SentNote(msgspec.Struct, forbid_unknown_fields=True, rename="pascal"):
+    text: str
+    code: str  # a later release may add codes without a new level
+    values: dict[str, NoteValue]
+
+
 def _decoder(**members: object) -> msgspec.json.Decoder[Any]:
     frame = msgspec.defstruct("Frame", [("version", Literal[VERSION]), *members.items()], forbid_unknown_fields=True)
-    return msgspec.json.Decoder(frame, dec_hook=_decode_secret)
+    return msgspec.json.Decoder(frame, dec_hook=_decode_custom)
 
 
-def _encode_secret(value: object) -> str:
+def _encode_with_code(value: object) -> _SentNote | str:
+    if isinstance(value, Note):
+        return _SentNote(str(value), value.code, dict(value.values))
+    return _encode_as_text(value)
+
+
+def _encode_as_text(value: object) -> str:
+    if isinstance(value, Note):
+        return str(value)
     if not isinstance(value, Secret):
         raise NotImplementedError(type(value).__name__)
     # A header may hold bytes that are not UTF-8. No valid token does, so they may be replaced.
     return value.reveal().encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
-def _decode_secret(_type: type, value: object) -> Secret:
+def _decode_note(value: object) -> Note:
+    if isinstance(value, str):
+        return derived(value)
+    sent = msgspec.convert(value, _SentNote)
+    return Note.received(sent.text, {"Code": sent.code, "Values": sent.values})
+
+
+def _decode_custom(kind: type, value: object) -> Note | Secret:
+    if kind is Note:
+        return _decode_note(value)
     if not isinstance(value, str):
         raise TypeError("expected a string")
     return Secret(value)
@@ -52,7 +78,8 @@ def _answers() -> msgspec.json.Decoder[Any]:
     return _decoder(answer=reduce(or_, {row.answer for row in OPERATIONS.values()}, Failure))
 
 
-_encoder = msgspec.json.Encoder(enc_hook=_encode_secret)
+_encoder = msgspec.json.Encoder(enc_hook=_encode_as_text)
+_encoder_with_codes = msgspec.json.Encoder(enc_hook=_encode_with_code)
 
 
 def encode_request(caller: Caller, request: Request[Any]) -> bytes:
@@ -74,8 +101,8 @@ def encode_answer(answer: Answer | CaserverError, level: int = FIRST_LEVEL) -> b
     if isinstance(answer, CaserverError):
         answer = Failure.of(answer)
     if level < CODES_LEVEL:
-        answer = _without_codes(answer)
-    return _encoder.encode({"version": VERSION, "answer": answer})
+        return _encoder.encode({"version": VERSION, "answer": _without_codes(answer)})
+    return _encoder_with_codes.encode({"version": VERSION, "answer": answer})
 
 
 def _without_codes(answer: Answer) -> Answer:

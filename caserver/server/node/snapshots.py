@@ -16,6 +16,8 @@ from immutables import Map
 from msgspec import structs
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
@@ -131,8 +133,10 @@ class Backups:
         report = restore_report(state, snapshot, after, now, is_own=is_own)
         known = set(stored_risks(state.acl))
         if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
-            warning = (
-                f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver connect ca doctor"
+            warning = Note(
+                NoteCode.LOGIN_RISKS_RETURN,
+                f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver connect ca doctor",
+                reasons=problems,
             )
             return structs.replace(report, warnings=(*report.warnings, warning))
         return report

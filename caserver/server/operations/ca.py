@@ -6,6 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
+from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
@@ -145,9 +146,9 @@ class Plan(Answer, frozen=True):
     modify_index: int  # of the configuration: what the plan is based on, or what it became
     reason: str = ""  # why root or intermediate change
     faults: tuple[str, ...] = ()  # why the change is refused
-    warnings: tuple[str, ...] = ()
-    steps: tuple[str, ...] = ()
-    effects: tuple[str, ...] = ()  # of the changed settings
+    warnings: tuple[Note, ...] = ()
+    steps: tuple[Note, ...] = ()
+    effects: tuple[Note, ...] = ()  # of the changed settings
     changes: tuple[SettingChange, ...] = ()
     permissions: tuple[str, ...] = ()  # lines of the policy that the provider's token needs
     rotation: RootChange | None = None
@@ -278,10 +279,10 @@ class Confirmations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class RevocationReport(Answer, frozen=True):
     """How far the latest revocation is, or the plan of one."""
 
-    stolen: tuple[str, ...]
+    stolen: tuple[Note, ...]
     root_ids: tuple[str, ...]  # that have yet to leave the trust bundle, or that of a holder; none: it is finished
-    steps: tuple[str, ...]  # that this request took; in a plan, all that are left
-    warnings: tuple[str, ...]
+    steps: tuple[Note, ...]  # that this request took; in a plan, all that are left
+    warnings: tuple[Note, ...]
     valid_until: int | None  # epoch seconds; last expiry of stolen leaves under roots that stay
     may_withdraw: bool = True  # no holder is left that this request must wait for
     reissue_left: int = 0  # seconds until all running holders have asked for new leaves
@@ -289,7 +290,7 @@ class RevocationReport(Answer, frozen=True):
     behind: tuple[tuple[str, str], ...] = ()  # service and holder of the first ones
     unknown: str = ""  # why further holders may be behind
     pod_seconds: int = 0  # until the pods that need these roots have new leaves without a restart
-    pod_advice: tuple[str, ...] = ()  # lines with that time, and the workloads to restart
+    pod_advice: tuple[Note, ...] = ()  # lines with that time, and the workloads to restart
     confirmations: Confirmations | msgspec.UnsetType = msgspec.UNSET  # while the servers take reports
     details: Details | msgspec.UnsetType = msgspec.UNSET  # while they record presence
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import MANAGEMENT, OPERATOR_READ, OPERATOR_WRITE
 from caserver.server.operations.request import (
@@ -132,7 +133,7 @@ class PeersChanged(Answer, frozen=True):
     """The list of servers is as requested, unless the new server is still ``waiting``."""
 
     servers: tuple[str, ...]
-    waiting: str = ""  # its progress
+    waiting: Note = NO_NOTE  # its progress
 
 
 @operation(OPERATOR_WRITE, _LIST_TIMEOUT, writes=Writes.IDEMPOTENT, level=2)

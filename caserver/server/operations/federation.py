@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from caserver.common.notes import Note
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE
 from caserver.server.operations.request import READ_TIMEOUT, STEP_TIMEOUT, Answer, Request, Writes, operation
 from caserver.server.state.stored.federation import Endpoint
@@ -16,7 +17,7 @@ class PartnerChanged(Answer, frozen=True):
     """The state at ``index`` has the change."""
 
     index: int
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Note, ...] = ()
 
 
 @operation(OPERATOR_WRITE, _FETCH_TIMEOUT, writes=Writes.ONCE, level=FEDERATION_LEVEL)

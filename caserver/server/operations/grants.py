@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import UNSET, Struct, UnsetType
 
+from caserver.common.notes import Note
 from caserver.server.acl.permissions import OPERATOR_WRITE
 from caserver.server.operations.post_quantum import Consent
 from caserver.server.operations.request import ACL_TIMEOUT, CHANGE_TIMEOUT, Answer, Request, Writes, operation
@@ -28,8 +29,8 @@ class GrantChanged(Answer, frozen=True):
 
     index: int
     grant: ServiceGrant
-    effects: tuple[str, ...]
-    warnings: tuple[str, ...]
+    effects: tuple[Note, ...]
+    warnings: tuple[Note, ...]
     key_type: str | UnsetType = UNSET  # its own LeafKeyType; level 4
 
 

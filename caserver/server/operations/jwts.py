@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import OPERATOR_WRITE, SERVICE_WRITE
 from caserver.server.operations.ca import DROP_AFTER
@@ -35,7 +36,7 @@ class IssuerChanged(Answer, frozen=True):
     """The state at ``index`` has the change."""
 
     index: int
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Note, ...] = ()
 
 
 @operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=JWT_LEVEL)

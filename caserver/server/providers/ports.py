@@ -13,6 +13,7 @@ from typing import Protocol, TypeVar
 from msgspec import Struct, field
 
 from caserver.common.key_types import PrivateKey
+from caserver.common.notes import Note
 from caserver.errors import CaserverError
 from caserver.pki.certificates import LeafTemplate
 from caserver.server.ca_settings.configuration import CAConfiguration, ConfigFormat
@@ -33,7 +34,7 @@ class Inspection(Struct, frozen=True):
 
     root_id: RootID | None  # None: a new root would be created
     root_pem: str | None
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Note, ...] = ()
     needs: tuple[str, ...] = ()  # policy lines for the permissions that the change uses
     chain: tuple[str, ...] = ()  # below an external root: from the provider's highest certificate up to the root
     others: tuple[str, ...] = ()  # further certificates of the operator, which may cross-sign the root
@@ -53,7 +54,7 @@ class Prepared(Struct, frozen=True):
     root_pem: str
     signing_key: SignOnlyKey | None  # of leaves, if the state is to keep it
     intermediates: tuple[str, ...] = ()  # PEM of those that the provider created, the issuer of leaves first
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Note, ...] = ()
     backend: Backend = field(default_factory=dict)  # not empty if the provider keeps the key of the root
     root_csr: str | None = None  # PEM; some providers cross-sign only a CSR made with the key of the new root
     chain: tuple[str, ...] = ()  # as in ``Inspection``; they follow ``intermediates``
@@ -175,7 +176,7 @@ class TrialKey(Struct, frozen=True):
 
     label: str
     public_key: bytes
-    warnings: list[str]  # complete after its destruction
+    warnings: list[Note]  # complete after its destruction
 
 
 class Sharers(Protocol):

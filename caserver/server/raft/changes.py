@@ -166,7 +166,9 @@ class Changes:
             reason = f"{name} has caught up, and waits for its vote"
         else:
             return None
-        return ChangeAnswer(Verdict.WAITING, name, f"{reason}; it is listed already" if is_listed else reason)
+        return ChangeAnswer(
+            Verdict.WAITING, name, f"{reason}; it is listed already" if is_listed else reason, lacks_link=not is_linked
+        )
 
     def _against_removing(self, name: str) -> ChangeAnswer | None:
         members = self._members

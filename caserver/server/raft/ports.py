@@ -101,6 +101,7 @@ class ChangeAnswer(msgspec.Struct, frozen=True):
     verdict: Verdict
     name: str  # empty for an unknown address
     reason: str = ""  # the progress, or the refusal with its remedy
+    lacks_link: bool = False  # it waits because the new server is not connected
 
 
 ChangeOutcome = ChangeAnswer | NotCommitted | OutcomeUnknown

@@ -10,6 +10,8 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.server.raft.ports import KeyReport, Leadership
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.login import HOST_METHOD, Host
@@ -117,7 +119,7 @@ def change_fault(state: CAState, leadership: Leadership, held: Sequence[str], wa
     return ""
 
 
-def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0, partners: Sequence[str] = ()) -> str:
+def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0, partners: Sequence[str] = ()) -> Note:
     """Return what an operator does next in a change; empty if none is under way.
 
     ``hosts`` and ``partners`` may lack the new CA of HTTPS.
@@ -125,13 +127,15 @@ def next_step(status: KeyringStatus, history: KeyHistory, hosts: int = 0, partne
     held = {name: report.held for name, report in status.nodes.items() if report is not None}
     keys = list(dict.fromkeys(key for each in held.values() for key in each))
     if len(keys) <= 1:
-        return ""
+        return NO_NOTE
     target = _target_key(keys, history)
     # No server may seal with the new key before every server can open its values.
     if lacking := _without(target, status.nodes):
         # Once a server seals with the key, a silent one must not send the operator back to round 1.
         is_later = all(target in each for each in held.values()) and any(each[0] == target for each in held.values())
-        return f"To continue, {lacking}." if is_later else f"Round 1 of 3: {lacking}."
+        if is_later:
+            return Note(NoteCode.COMPLETE_NEW_SECRET, f"To continue, {lacking}.", key=target)
+        return Note(NoteCode.ADD_NEW_SECRET, f"Round 1 of 3: {lacking}.", key=target)
     return _second_round(target, held) or _resealing_wait(target, status) or _third_round(target, held, hosts, partners)
 
 
@@ -141,28 +145,35 @@ def _target_key(keys: Sequence[str], history: KeyHistory) -> str:
     return next(new, (*history.held, *keys)[0])
 
 
-def _second_round(target: str, held: Mapping[str, tuple[str, ...]]) -> str:
+def _second_round(target: str, held: Mapping[str, tuple[str, ...]]) -> Note:
     """Return the step that makes every server seal with the new key; empty if all do."""
     behind = [name for name, keys in held.items() if keys[0] != target]
     if not behind:
-        return ""
+        return NO_NOTE
     # If no server seals with the key, it may also be a former key that this server does not remember.
     doubt = " If it is a former secret, remove it instead." if len(behind) == len(held) else ""
-    return (
+    return Note(
+        NoteCode.USE_NEW_SECRET,
         f"Round 2 of 3: give clients both CAs of HTTPS. Then move the secret of key {target} to the first line on "
-        f"{', '.join(behind)}, and reload.{doubt}"
+        f"{', '.join(behind)}, and reload.{doubt}",
+        key=target,
+        servers=behind,
     )
 
 
-def _resealing_wait(target: str, status: KeyringStatus) -> str:
+def _resealing_wait(target: str, status: KeyringStatus) -> Note:
     """Return why a former key must stay; empty if none must. Without the key, a server could not read its own data."""
     for key in status.keys:
         if key.key_id != target and key.needed:
-            return f"Wait a few seconds: key {key.key_id} is still needed, because {key.needed[0]}."
-    return ""
+            return Note(
+                NoteCode.WAIT_FOR_RESEALING,
+                f"Wait a few seconds: key {key.key_id} is still needed, because {key.needed[0]}.",
+                key=key.key_id,
+            )
+    return NO_NOTE
 
 
-def _third_round(target: str, held: Mapping[str, tuple[str, ...]], hosts: int, partners: Sequence[str]) -> str:
+def _third_round(target: str, held: Mapping[str, tuple[str, ...]], hosts: int, partners: Sequence[str]) -> Note:
     """Return the step that removes the former keys. It cuts off hosts and partners that lack the new CA of HTTPS."""
     awaited = []
     if hosts:
@@ -170,8 +181,15 @@ def _third_round(target: str, held: Mapping[str, tuple[str, ...]], hosts: int, p
     if partners:
         awaited.append(f"the partners {', '.join(partners)} to confirm the new secret")
     wait = f"wait for {', and for '.join(awaited)}. Then " if awaited else ""
-    names = ", ".join(name for name, keys in held.items() if len(keys) > 1)
-    return f"Round 3 of 3: {wait}keep only the secret of key {target} on {names}, and reload."
+    names = [name for name, keys in held.items() if len(keys) > 1]
+    return Note(
+        NoteCode.REMOVE_FORMER_SECRETS,
+        f"Round 3 of 3: {wait}keep only the secret of key {target} on {', '.join(names)}, and reload.",
+        key=target,
+        servers=names,
+        hosts=hosts,
+        partners=list(partners),
+    )
 
 
 def hosts_behind(state: CAState, since: int) -> list[Host]:
@@ -187,13 +205,14 @@ def hosts_behind(state: CAState, since: int) -> list[Host]:
     return sorted(behind, key=lambda each: each.id)
 
 
-def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
+def steps_for_clients(state: CAState, behind: int) -> tuple[Note, ...]:
     """Return the steps that keep clients connected while the CA of HTTPS changes; ``behind`` counts ``hosts_behind``."""
     joined = sum(each.is_present for each in state.acl.hosts.values())
-    files = (
+    files = Note(
+        NoteCode.REPLACE_HTTPS_CA,
         "Replace every copy of the HTTPS CA now, and again after the removal: caserver operator keyring https-ca -out=FILE. "
         "Copies are in admin.env (CONSUL_CACERT), in ca_file of workload agents and Python programs, and in Prometheus, "
-        "proxies and browsers."
+        "proxies and browsers.",
     )
     hosts = f"Hosts that have not logged in since this server got the new secret, and may lack the new CA: {behind} of {joined}."
     if behind:
@@ -202,11 +221,15 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[str, ...]:
             "A host that stays off until the removal needs a new join string."
         )
     machines = (
-        "Before the removal, give a new machine string to future machines, and to those that have shut down, because they "
-        f"know only the former CA: caserver invite -method={each}"
+        Note(
+            NoteCode.REPLACE_MACHINE_STRING,
+            "Before the removal, give a new machine string to future machines, and to those that have shut down, because they "
+            f"know only the former CA: caserver invite -method={each}",
+            method=each,
+        )
         for each in machine_methods(state)
     )
-    return files, hosts, *machines
+    return files, Note(NoteCode.WAIT_FOR_HOSTS, hosts, behind=behind, joined=joined), *machines
 
 
 def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:

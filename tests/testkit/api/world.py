@@ -14,6 +14,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.errors import CaserverError, NotLeader, ReloadFailed
 from caserver.server.api.call import NodeView
 from caserver.server.api.documents.agent import KeptSetting, Reloaded
@@ -88,7 +90,9 @@ class Reloads:
         self.count += 1
         if self.fault is not None:
             raise self.fault
-        return Reloaded(("log_level",), (KeptSetting("ports", "restart the agent to use it"),))
+        return Reloaded(
+            ("log_level",), (KeptSetting.of("ports", Note(NoteCode.RESTART_SERVER, "restart the agent to use it")),)
+        )
 
 
 @dataclass

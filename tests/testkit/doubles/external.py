@@ -16,6 +16,7 @@ from cryptography import x509
 
 from caserver.common.environment import Clock
 from caserver.common.key_types import PrivateKey
+from caserver.common.notes import Note
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr
@@ -180,7 +181,7 @@ class FakeVaultProvider:
             root_pem=self._root[1],
             signing_key=None,
             intermediates=(self._signer[1],),
-            warnings=() if server.intermediate_life is None else ("the intermediate was clamped",),
+            warnings=() if server.intermediate_life is None else (Note.other("the intermediate was clamped"),),
             backend={"path": path, "epoch": str(epoch)},
             root_csr=make_root_csr(self._root[1], self._root[0]),
             chain=server.chain,

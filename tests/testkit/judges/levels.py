@@ -22,6 +22,7 @@ from hypothesis import strategies as st
 from immutables import Map
 from msgspec import inspect
 
+from caserver.common.notes import Note
 from caserver.server.acl.permissions import Caller
 from caserver.server.node import frames
 from caserver.server.operations.request import Failure
@@ -83,8 +84,8 @@ def _described(kind: Any, lines: dict[type, list[str]]) -> str:
                 lines[kind.cls] = []  # first: a state contains a state
                 lines[kind.cls] = list(_members(kind, lines))
             return kind.cls.__name__
-        case inspect.CustomType():
-            return kind.cls.__name__
+        case inspect.CustomType():  # tests/features/notes/releases_test.py has the bytes of a note at each level
+            return "Str" if kind.cls is Note else kind.cls.__name__
         case inspect.EnumType():
             return repr([each.value for each in kind.cls])
         case inspect.Type():

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
 from caserver.server.acl.auth_methods import usual_form
@@ -46,7 +48,7 @@ def _faults(config: JWTConfig, given: str) -> Iterator[str]:
             yield f"the machine itself chooses the claim {printable(path)}, so it could choose its services; remove that mapping"
 
 
-def shared_jwts(method: AuthMethod, methods: Iterable[AuthMethod]) -> str:
+def shared_jwts(method: AuthMethod, methods: Iterable[AuthMethod]) -> Note:
     """Return how a method and other ones admit the copied JWT of a host, with the remedy; empty if they do not.
 
     Only a method with the same MachineClaim knows that the machine of a JWT has joined, and refuses the JWT.
@@ -60,11 +62,14 @@ def shared_jwts(method: AuthMethod, methods: Iterable[AuthMethod]) -> str:
         and usual_form(other.config.machine_claim or "") != usual_form(config.machine_claim or "")
     )
     if not others:
-        return ""
-    return (
+        return NO_NOTE
+    return Note(
+        NoteCode.METHODS_SHARE_JWTS,
         f"the auth methods {method.name} and {first_few(others)} share their issuer and an audience, but not their "
         "MachineClaim. So the copied JWT of a host can still log in, if a binding rule matches it. "
-        "Give them the same MachineClaim, or different BoundAudiences"
+        "Give them the same MachineClaim, or different BoundAudiences",
+        method=method.name,
+        others=others,
     )
 
 

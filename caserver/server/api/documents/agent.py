@@ -7,8 +7,7 @@ import platform
 from collections.abc import Sequence
 from typing import Any
 
-from msgspec import UNSET, UnsetType
-
+from caserver.common.notes import Note
 from caserver.server.api.documents.ca import Coded, Document
 from caserver.server.api.documents.servers import (
     CONSUL_VERSION,
@@ -44,7 +43,12 @@ class KeptSetting(Document, frozen=True):
 
     setting: str
     remedy: str
-    remedy_code: Coded | UnsetType = UNSET
+    remedy_code: Coded
+
+    @classmethod
+    def of(cls, setting: str, remedy: Note) -> KeptSetting:
+        """Build the document."""
+        return cls(setting, remedy, Coded.of(remedy))
 
 
 class Reloaded(Document, frozen=True):

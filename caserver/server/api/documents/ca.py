@@ -18,7 +18,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from caserver.common.note_codes import NoteCode
-from caserver.common.notes import Note, NoteValue
+from caserver.common.notes import LISTED_MAX, Note, NoteValue
 from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fields, with_go_durations
 from caserver.errors import InvalidRequest
@@ -81,11 +81,16 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename=g
         return msgspec.convert(value, cls, from_attributes=True, strict=False)
 
 
+_VALUE_NAMES = "".join(f"\n* `{code}`: {', '.join(code.value_names)}" for code in NoteCode if code.value_names)
+
+
 class Coded(Document, frozen=True):
     """The facts of a step, warning or effect, for programs."""
 
     code: NoteCode
-    values: dict[str, NoteValue]
+    values: Annotated[
+        dict[str, NoteValue], Meta(description=f"A list has only its first {LISTED_MAX} names.\n{_VALUE_NAMES}")
+    ]
 
     @classmethod
     def of(cls, note: Note) -> Coded:
@@ -94,6 +99,16 @@ class Coded(Document, frozen=True):
 
 
 Codes = Annotated[tuple[Coded, ...], Meta(description="One for each text of the member with that name, in its order.")]
+
+
+def codes_of(notes: Iterable[Note]) -> Codes:
+    """Return the member that stands beside a list of sentences."""
+    return tuple(map(Coded.of, notes))
+
+
+def code_of(note: Note) -> Coded | None:
+    """Return the member that stands beside one sentence; None if that is empty."""
+    return Coded.of(note) if note else None
 
 
 def instant(epoch: int) -> datetime:
@@ -149,13 +164,19 @@ def _declared(value: object, kind: msgspec.inspect.Type, dropped: Mapping[str, s
 
 def render(document: object, *, pretty: bool = False) -> bytes:
     """Encode as Consul does: compact without a final newline, or indented by 4 spaces with a newline."""
-    body = msgspec.json.encode(document)
+    body = msgspec.json.encode(document, enc_hook=_sentence)
     if pretty:
         body = msgspec.json.format(body, indent=4) + b"\n"
     for character, escape in _GO_ESCAPES.items():
         if character in body:
             body = body.replace(character, escape)
     return body
+
+
+def _sentence(value: object) -> str:
+    if not isinstance(value, Note):
+        raise NotImplementedError(type(value).__name__)
+    return str(value)
 
 
 def go_float(value: float) -> float | int:
@@ -236,6 +257,7 @@ class CSR(Document, frozen=True):
 
     csr: Annotated[str, Meta(description="PEM; empty after it was discarded.")]
     warnings: Annotated[tuple[str, ...], Meta(description="What to change before it is signed.")]
+    warning_codes: Codes
 
 
 class Configuration(Document, frozen=True):
@@ -470,15 +492,20 @@ class Plan(Document, frozen=True):
     modify_index: Annotated[Count, Meta(description="Index of the configuration, for a conditional change.")]
     permissions: Annotated[tuple[str, ...], Meta(description="Lines of the policy that the token of Vault needs.")]
     rotation: RootChange | None
+    warning_codes: Codes
+    step_codes: Codes
+    effect_codes: Codes
     trial: TrialResult | msgspec.UnsetType = msgspec.UNSET
-    warning_codes: Codes | UnsetType = UNSET
-    step_codes: Codes | UnsetType = UNSET
-    effect_codes: Codes | UnsetType = UNSET
 
     @classmethod
     def of(cls, plan: operations.Plan) -> Plan:
         """Build the document."""
         members = {name: value for name, value in msgspec.structs.asdict(plan).items() if value is not msgspec.UNSET}
+        members |= {
+            "warning_codes": codes_of(plan.warnings),
+            "step_codes": codes_of(plan.steps),
+            "effect_codes": codes_of(plan.effects),
+        }
         return cls.from_attributes(SimpleNamespace(**members))
 
 

@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import UNSET, Meta, UnsetType
 
 from caserver.pki.certificates import der_fingerprint
-from caserver.server.api.documents.ca import PEM, Count, Document, instant
+from caserver.server.api.documents.ca import PEM, Codes, Count, Document, instant
 from caserver.server.authority.federation.refresh import expires_at
 from caserver.server.operations.federation import Fetched
 from caserver.server.state.stored import federation
@@ -95,6 +95,7 @@ class PartnerResult(Document, frozen=True):
     """Result of a change."""
 
     warnings: tuple[str, ...]
+    warning_codes: Codes
     partner: Annotated[Partner, Meta(description="Absent after a removal.")] | UnsetType = UNSET
 
 

@@ -10,7 +10,7 @@ from msgspec import UNSET, Meta, UnsetType
 from caserver.common.text.fields import short_duration
 from caserver.pki.granted_names import by_kind
 from caserver.server.api.documents.acl import duration_seconds
-from caserver.server.api.documents.ca import SIGN_MAX, Document, Duration
+from caserver.server.api.documents.ca import SIGN_MAX, Codes, Document, Duration
 from caserver.server.operations.grants import Names
 from caserver.server.state.stored import model
 from caserver.server.state.views.leaf_contents import LeafGrant, check_ttl
@@ -77,6 +77,8 @@ class GrantResult(Document, frozen=True):
     grant: ServiceGrant
     effects: tuple[str, ...]
     warnings: tuple[str, ...]
+    effect_codes: Codes
+    warning_codes: Codes
 
 
 class GrantsRequest(Document, frozen=True):

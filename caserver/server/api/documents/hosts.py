@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import UNSET, Meta, UnsetType
 
 from caserver.pki.granted_names import is_address
-from caserver.server.api.documents.ca import UUID, Count, Document, Duration, instant
+from caserver.server.api.documents.ca import UUID, Codes, Count, Document, Duration, instant
 from caserver.server.api.documents.grants import WithNames
 from caserver.server.api.documents.holders import Straggler
 from caserver.server.state.stored.login import Host, Principal
@@ -87,6 +87,7 @@ class MachineStringAnswer(Document, frozen=True):
     join: Annotated[str, Meta(description="The machine string.")]
     server_names: Annotated[tuple[str, ...], Meta(description="In the HTTPS certificates, if the servers issue them.")]
     warnings: tuple[str, ...]
+    warning_codes: Codes
 
 
 class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
@@ -117,6 +118,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     create_index: Count
     modify_index: Count
     warnings: Annotated[tuple[str, ...], Meta(description="After a write with Shared: the other owners.")] = ()
+    warning_codes: Codes = ()
     last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
     presence: Annotated[str, Meta(description="In lists: connected, away, gone or unknown.")] = ""
     away_since: datetime | None = None

@@ -7,9 +7,10 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
+from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
 from caserver.pki.jwt_svid import AUDIENCES_MAX
-from caserver.server.api.documents.ca import Document, Duration, instant
+from caserver.server.api.documents.ca import Codes, Document, Duration, codes_of, instant
 from caserver.server.authority.jwts.keys import rotation_at
 from caserver.server.operations.jwts import JWTSigned
 from caserver.server.state.stored.jwt_issuer import Algorithm, JWTIssuer, JWTSettings
@@ -69,9 +70,10 @@ class Issuer(Document, frozen=True):
     keys: tuple[IssuerKey, ...]
     next_rotation_at: datetime | None
     warnings: tuple[str, ...]
+    warning_codes: Codes
 
     @classmethod
-    def of(cls, issuer: JWTIssuer, now: int, warnings: tuple[str, ...] = ()) -> Issuer:
+    def of(cls, issuer: JWTIssuer, now: int, warnings: tuple[Note, ...] = ()) -> Issuer:
         """Build the document."""
         settings, due = issuer.settings or JWTSettings(), rotation_at(issuer, now)
         keys = [IssuerKey(each.public.id, "signs", instant(issuer.rotated_at)) for each in issuer.keys[:1]]
@@ -86,6 +88,7 @@ class Issuer(Document, frozen=True):
             keys=tuple(keys),
             next_rotation_at=None if due is None else instant(due),
             warnings=warnings,
+            warning_codes=codes_of(warnings),
         )
 
 

@@ -12,11 +12,11 @@ from caserver.common.text.fields import format_go_duration
 from caserver.errors import InvalidRequest
 from caserver.server.acl.auth_methods import ONLY_JWT, public_part
 from caserver.server.api.documents.acl import duration_seconds
-from caserver.server.api.documents.ca import UUID, Count, Document, Duration, decode
+from caserver.server.api.documents.ca import UUID, Codes, Count, Document, Duration, decode
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 
 LIFETIME = 3600  # seconds; of tokens without MaxTokenTTL, and of join tokens without TTL
-_READ_ONLY = ("CreateIndex", "ModifyIndex", "Warnings")
+_READ_ONLY = ("CreateIndex", "ModifyIndex", "Warnings", "WarningCodes")
 _DISCOVERY = (
     "Invalid Auth Method: OIDCDiscoveryURL is not supported; set JWKSURL to the `jwks_uri` in the document at "
     "URL/.well-known/openid-configuration, and BoundIssuer to its `issuer`"
@@ -55,6 +55,7 @@ class AuthMethodAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     create_index: Count
     modify_index: Count
     warnings: Annotated[tuple[str, ...], Meta(description="After a write with the parameter check.")] = ()
+    warning_codes: Codes = ()
 
     @classmethod
     def of(cls, method: AuthMethod, *, listed: bool = False) -> AuthMethodAnswer:
@@ -95,6 +96,7 @@ class BindingRuleAnswer(Document, frozen=True, omit_defaults=True):
     create_index: Count
     modify_index: Count
     warnings: Annotated[tuple[str, ...], Meta(description="After a write with the parameter check.")] = ()
+    warning_codes: Codes = ()
 
     @classmethod
     def of(cls, rule: BindingRule) -> BindingRuleAnswer:

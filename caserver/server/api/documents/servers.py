@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from caserver.common.environment import release
 from caserver.common.net.host_port import host_port
 from caserver.common.text.fields import format_go_duration
-from caserver.server.api.documents.ca import Coded, Count, Document, Expiry, instant
+from caserver.server.api.documents.ca import Coded, Codes, Count, Document, Expiry, instant
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.server.internode.releases import UNKNOWN, Release
 from caserver.server.operations.cluster import RecentEvent, ServersRead
@@ -133,6 +133,7 @@ class PeerAdded(Document, frozen=True):
 
     servers: Annotated[tuple[str, ...], Meta(description="Names of the listed servers.")]
     progress: Annotated[str, Meta(description="Why the server is not listed yet; empty once it is.")]
+    progress_code: Coded | None
 
 
 class ServerHealth(Document, frozen=True):
@@ -237,6 +238,7 @@ class Keyring(Document, frozen=True):
     nodes: tuple[KeyringNode, ...]
     keys: tuple[KeyringKey, ...]
     before_removal: Annotated[tuple[str, ...], Meta(description="Steps for the clients of tls.auto.")] = ()
+    before_removal_codes: Codes = ()
     next_step: Annotated[str, Meta(description="Of an unfinished change of the secret.")] = ""
     next_step_code: Coded | None = None
     new_keys: Annotated[tuple[str, ...], Meta(description="Keys that have never sealed on this server.")] = ()

@@ -49,6 +49,7 @@ from caserver.server.api.documents.ca import (
     Plan,
     Roots,
     Success,
+    codes_of,
 )
 from caserver.server.api.documents.grants import read_ttl
 from caserver.server.api.freshness import (
@@ -329,7 +330,8 @@ async def make_csr(node: NodeView, call: Call) -> Reply:
             raise InvalidRequest("give either subject, which keeps the key of the CSR, or discard, which erases it")
         require_level(node.log.state, node.log.leadership, SetCSR.level, "a subject for the CSR")
     answer = await node.leader.execute(call.writer(node, request), request)
-    return json_reply(node, call, CSR(answer.csr, csr_warnings(answer.csr) if answer.csr else ()))
+    warnings = csr_warnings(answer.csr) if answer.csr else ()
+    return json_reply(node, call, CSR(answer.csr, warnings, codes_of(warnings)))
 
 
 async def install_chain(node: NodeView, call: Call) -> Reply:

@@ -13,7 +13,7 @@ from caserver.pki.bundle_list import NAME_LENGTH, WITHDRAWALS_MAX, BundleList, F
 from caserver.pki.partner_string import PartnerString, parse_partner
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import UNMARSHAL, decode
+from caserver.server.api.documents.ca import UNMARSHAL, codes_of, decode
 from caserver.server.api.documents.federation import (
     BundlesRequest,
     Partner,
@@ -107,9 +107,11 @@ async def _changed(node: NodeView, call: Call, request: Federate | ChangePartner
     await reached(node, answer.index)
     state = node.log.state
     if (partner := partner_named(state, request.trust_domain)) is None:
-        return json_reply(node, call, PartnerResult(answer.warnings))
+        return json_reply(node, call, PartnerResult(answer.warnings, codes_of(answer.warnings)))
     fetched = Fetched(epoch_seconds(node.clock) if isinstance(request, Federate) and partner.endpoint.urls else 0)
-    return json_reply(node, call, PartnerResult(answer.warnings, Partner.of(partner, state, fetched)))
+    return json_reply(
+        node, call, PartnerResult(answer.warnings, codes_of(answer.warnings), Partner.of(partner, state, fetched))
+    )
 
 
 def _latest_withdrawals(remote: Remote) -> dict[str, int]:

@@ -12,7 +12,7 @@ from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api import consent
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import UNMARSHAL, decode
+from caserver.server.api.documents.ca import UNMARSHAL, codes_of, decode
 from caserver.server.api.documents.grants import (
     GrantChange,
     GrantedLeaf,
@@ -86,7 +86,8 @@ async def _changed(node: NodeView, call: Call, request: GrantRequest | RenewLeav
     answer = await consent.while_awaited(node, call, call.writer(node, request, call.tail), request)
     await reached(node, answer.index)
     grant = ServiceGrant.of(request.service, answer.grant, answer.key_type)
-    return json_reply(node, call, GrantResult(grant, answer.effects, answer.warnings))
+    result = GrantResult(grant, answer.effects, answer.warnings, codes_of(answer.effects), codes_of(answer.warnings))
+    return json_reply(node, call, result)
 
 
 async def read_grants(node: NodeView, call: Call) -> Reply:

@@ -12,7 +12,7 @@ from caserver.common.environment import epoch_seconds
 from caserver.common.join_string import JoinString
 from caserver.common.text.fields import Secret
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import decode, instant
+from caserver.server.api.documents.ca import codes_of, decode, instant
 from caserver.server.api.documents.grants import WithNames
 from caserver.server.api.documents.holders import Straggler
 from caserver.server.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
@@ -53,14 +53,15 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
     document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
-    warnings = _name_warnings(node, answer.host, given)
-    return json_reply(node, call, replace(document, server_names=server_names(node), warnings=warnings))
+    document = _with_warnings(document, node, answer.host, given)
+    return json_reply(node, call, replace(document, server_names=server_names(node)))
 
 
-def _name_warnings(node: NodeView, host: Host, given: WithNames) -> tuple[str, ...]:
+def _with_warnings(document: HostAnswer, node: NodeView, host: Host, given: WithNames) -> HostAnswer:
     state, claims = node.log.state, host.claims or ()
     sharing = sharing_warnings(state, claims if given.shared else (), host.id, epoch_seconds(node.clock))
-    return *sharing, *address_warnings(state, claims)
+    warnings = (*sharing, *address_warnings(state, claims))
+    return replace(document, warnings=warnings, warning_codes=codes_of(warnings))
 
 
 def _join(node: NodeView, host: Host, secret: Secret) -> str:
@@ -194,9 +195,7 @@ async def put_host(node: NodeView, call: Call) -> Reply:
     request = UpdateHost(id_of(call.tail, "host ID"), given.services, given.name, given.description, given.names)
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.host.modify_index)
-    return json_reply(
-        node, call, replace(HostAnswer.of(answer.host), warnings=_name_warnings(node, answer.host, given))
-    )
+    return json_reply(node, call, _with_warnings(HostAnswer.of(answer.host), node, answer.host, given))
 
 
 async def delete_host(node: NodeView, call: Call) -> Reply:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import ceil
 
 from caserver.common.environment import epoch_seconds
+from caserver.common.notes import Note
 from caserver.errors import InvalidRequest, NotFound
 from caserver.pki.jwt_svid import checked_audiences, key_set
 from caserver.pki.spiffe import check_service_name
@@ -78,14 +79,14 @@ async def _changed(node: NodeView, call: Call, request: ChangeIssuer | RotateJWT
     return _issuer_reply(node, call, state, warnings)
 
 
-def _issuer_reply(node: NodeView, call: Call, state: CAState, warnings: tuple[str, ...] = ()) -> Reply:
+def _issuer_reply(node: NodeView, call: Call, state: CAState, warnings: tuple[Note, ...] = ()) -> Reply:
     issuer = state.jwt or JWTIssuer()
     if issuer.settings and (lost := _lost_server(node, issuer.settings.url)):
         warnings += (lost,)
     return json_reply(node, call, Issuer.of(issuer, epoch_seconds(node.clock), warnings))
 
 
-def _wrong_port(node: NodeView, url: str) -> str:
+def _wrong_port(node: NodeView, url: str) -> Note:
     config, leadership = node.settings(), node.log.leadership
     aliases = config.tls.names if config.tls else ()
     own = (each for each in config.https_names() if each not in aliases)
@@ -93,7 +94,7 @@ def _wrong_port(node: NodeView, url: str) -> str:
     return wrong_port(url, servers=servers, aliases=aliases, http=config.ports.http, https=config.ports.https)
 
 
-def _lost_server(node: NodeView, url: str) -> str:
+def _lost_server(node: NodeView, url: str) -> Note:
     config, leadership = node.settings(), node.log.leadership
     listed = (each.host for name, each in leadership.addresses.items() if name in leadership.servers)
     return lost_server(

@@ -9,12 +9,15 @@ from http import HTTPStatus
 from msgspec.structs import replace
 
 from caserver.common.net import error_headers
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.errors import ErrorCode, InvalidRequest
+from caserver.health.facts import LoginRisk
 from caserver.server.acl.issuers.risks import open_rules, risks_of
 from caserver.server.acl.machines.checks import shared_jwts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import decode
+from caserver.server.api.documents.ca import codes_of, decode
 from caserver.server.api.documents.login import (
     AuthMethodAnswer,
     BindingRuleAnswer,
@@ -111,18 +114,35 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
     answer = await node.leader.execute(call.writer(node, request, call.tail), request)
     await reached(node, answer.method.modify_index)
     warnings = tuple(_warnings(node, request, answer)) if is_checked else ()
-    return json_reply(node, call, replace(AuthMethodAnswer.of(answer.method), warnings=warnings))
+    return json_reply(
+        node, call, replace(AuthMethodAnswer.of(answer.method), warnings=warnings, warning_codes=codes_of(warnings))
+    )
 
 
-def _warnings(node: NodeView, request: PutAuthMethod, answer: AuthMethodWritten) -> Iterator[str]:
+def _risk_warning(risk: LoginRisk) -> Note:
+    return Note(NoteCode.LOGIN_RISK, risk.text, finding=risk.code, subject=risk.subject)
+
+
+def _warnings(node: NodeView, request: PutAuthMethod, answer: AuthMethodWritten) -> Iterator[Note]:
     if fault := answer.key_fault:
         effect = "logins work only with earlier keys" if fault.has_keys else "every login fails"
-        yield f"the leader cannot fetch the keys of JWKSURL, so {effect}: {fault.reason}"
+        yield Note(
+            NoteCode.JWKS_NOT_FETCHED,
+            f"the leader cannot fetch the keys of JWKSURL, so {effect}: {fault.reason}",
+            has_keys=fault.has_keys,
+            reason=fault.reason,
+        )
     elif answer.method.config.jwks_url and not request.fetches_keys:
-        yield f"JWKSURL was not checked, because that needs cluster level {KEY_CHECK_LEVEL}; try a login"
+        yield Note(
+            NoteCode.JWKS_NOT_CHECKED,
+            f"JWKSURL was not checked, because that needs cluster level {KEY_CHECK_LEVEL}; try a login",
+            level=KEY_CHECK_LEVEL,
+        )
     if overlap := shared_jwts(answer.method, node.log.state.acl.auth_methods.values()):
         yield overlap
-    yield from (risk.text for risk in risks_of(answer.method, node.log.state.acl.rules_of(answer.method.name)))
+    yield from (
+        _risk_warning(risk) for risk in risks_of(answer.method, node.log.state.acl.rules_of(answer.method.name))
+    )
 
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:
@@ -186,5 +206,7 @@ async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule |
     method = node.log.state.acl.auth_method(answer.rule.auth_method)
     is_new = isinstance(request, CreateBindingRule)
     risks = open_rules(method, [answer.rule], are_new=is_new) if is_checked and method else ()
-    warnings = tuple(risk.text for risk in risks)
-    return json_reply(node, call, replace(BindingRuleAnswer.of(answer.rule), warnings=warnings))
+    warnings = tuple(_risk_warning(risk) for risk in risks)
+    return json_reply(
+        node, call, replace(BindingRuleAnswer.of(answer.rule), warnings=warnings, warning_codes=codes_of(warnings))
+    )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from caserver.common.join_string import MachineString
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import printable
 from caserver.errors import Conflict, NotFound
 from caserver.server.api.call import Call, NodeView, Reply
-from caserver.server.api.documents.ca import decode, instant
+from caserver.server.api.documents.ca import codes_of, decode, instant
 from caserver.server.api.documents.hosts import BarAnswer, BarRequest, MachineStringAnswer, PrincipalAnswer
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
@@ -27,9 +29,14 @@ async def get_machine_string(node: NodeView, call: Call) -> Reply:
         raise Conflict(f"the auth method {method.name} has no MachineClaim in its Config; see `caserver help machines`")
     if not (servers := https_servers(node)):
         raise Conflict("this server has no HTTPS, so a machine could not verify it; set tls { auto = true } there")
-    missing = f"no machine can join yet; run: caserver binding-rules create -method={method.name} -bind-name=SERVICE"
+    missing = Note(
+        NoteCode.NO_BINDING_RULE,
+        f"no machine can join yet; run: caserver binding-rules create -method={method.name} -bind-name=SERVICE",
+        method=method.name,
+    )
     join = MachineString(servers, ca_fingerprints(node), method.name).reveal()
-    document = MachineStringAnswer(method.name, join, server_names(node), () if acl.rules_of(name) else (missing,))
+    warnings = () if acl.rules_of(name) else (missing,)
+    document = MachineStringAnswer(method.name, join, server_names(node), warnings, codes_of(warnings))
     return acl_reply(node, call, document, acl)
 
 

@@ -16,7 +16,7 @@ from caserver.common.net.host_port import PORT_MAX, host_port
 from caserver.errors import CaserverError, ErrorCode, InvalidRequest, NoLeader, NotFound
 from caserver.server.acl.permissions import OPERATOR_READ, Caller
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import Success
+from caserver.server.api.documents.ca import Success, code_of, codes_of
 from caserver.server.api.documents.servers import (
     AuditEntries,
     AuditEntry,
@@ -143,7 +143,7 @@ async def add_peer(node: NodeView, call: Call) -> Reply:
         )
     found = await _change_peers(node, call, AddPeer(name, *address))
     status = HTTPStatus.ACCEPTED if found.waiting else HTTPStatus.OK
-    return json_reply(node, call, PeerAdded(found.servers, found.waiting), status=status)
+    return json_reply(node, call, PeerAdded(found.servers, found.waiting, code_of(found.waiting)), status=status)
 
 
 async def remove_peer(node: NodeView, call: Call) -> Reply:
@@ -287,10 +287,14 @@ async def get_keyring(node: NodeView, call: Call) -> Reply:
     changes_ca = node.settings().auto_tls and len(status.keys) > 1
     behind = hosts_behind(state, history.since) if changes_ca else []
     partners = lacking_authority(state, node.https_ca.fingerprints[0]) if len(status.keys) > 1 else []
+    for_clients = steps_for_clients(state, len(behind)) if changes_ca else ()
+    step = next_step(status, history, len(behind), partners)
     document = replace(
         Keyring.of(status, history),
-        before_removal=steps_for_clients(state, len(behind)) if changes_ca else (),
-        next_step=next_step(status, history, len(behind), partners),
+        before_removal=for_clients,
+        before_removal_codes=codes_of(for_clients),
+        next_step=step,
+        next_step_code=code_of(step),
         partners_behind=tuple(partners),
         machine_methods=machine_methods(state) if node.settings().auto_tls else (),
         hosts_behind=tuple(KeyringHost(each.id, each.name or "", each.services) for each in behind),

@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 from caserver.errors import Conflict, InvalidQuery
 from caserver.pki.spiffe import check_service_name
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import Codes, Count, Document, instant
+from caserver.server.api.documents.ca import Codes, Count, Document, codes_of, instant
 from caserver.server.api.documents.holders import (
     Blockers,
     Confirmed,
@@ -73,10 +73,10 @@ class RevocationStatus(Document, frozen=True):
     unknown: Annotated[str, Meta(description="Why further holders may be behind; empty if all are known.")]
     pod_seconds: Annotated[int, Meta(description="Until the pods that need these roots have new leaves by themselves.")]
     pod_advice: Annotated[tuple[str, ...], Meta(description="Lines with that time, and the workloads to restart.")]
-    stolen_codes: Codes | UnsetType = UNSET
-    step_codes: Codes | UnsetType = UNSET
-    warning_codes: Codes | UnsetType = UNSET
-    pod_advice_codes: Codes | UnsetType = UNSET
+    stolen_codes: Codes
+    step_codes: Codes
+    warning_codes: Codes
+    pod_advice_codes: Codes
     step: Annotated[RevocationStep | UnsetType, Meta(description="The last one that is done. " + _ABSENT)] = UNSET
     confirmed: Confirmed | UnsetType = UNSET
     unchecked: Annotated[Count | UnsetType, Meta(description=_UNCHECKED)] = UNSET
@@ -118,6 +118,10 @@ class RevocationStatus(Document, frozen=True):
             unknown=report.unknown,
             pod_seconds=report.pod_seconds,
             pod_advice=report.pod_advice,
+            stolen_codes=codes_of(report.stolen),
+            step_codes=codes_of(report.steps),
+            warning_codes=codes_of(report.warnings),
+            pod_advice_codes=codes_of(report.pod_advice),
         )
         if found := report.confirmations:
             members = asdict(found) | {"unable_partners": unable_partners(state, found.findings)}

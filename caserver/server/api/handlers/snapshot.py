@@ -5,8 +5,9 @@ from __future__ import annotations
 from caserver.errors import InvalidQuery
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.consent import UNCHECKED
-from caserver.server.api.documents.ca import Document
+from caserver.server.api.documents.ca import Codes, Document, codes_of
 from caserver.server.api.freshness import confirm, fresh_state, metadata, reached
+from caserver.server.state.views import restore_report
 from caserver.server.state.views.restore_report import Effect, Kind
 
 SNAPSHOT_TYPE = "application/x-gzip"
@@ -26,6 +27,13 @@ class RestoreReport(Document, frozen=True):
 
     changes: tuple[RestoreChange, ...]
     warnings: tuple[str, ...]
+    warning_codes: Codes
+
+    @classmethod
+    def of(cls, report: restore_report.RestoreReport) -> RestoreReport:
+        """Build the document."""
+        changes = tuple(map(RestoreChange.from_attributes, report.changes))
+        return cls(changes, report.warnings, codes_of(report.warnings))
 
 
 async def get_snapshot(node: NodeView, call: Call) -> Reply:
@@ -55,7 +63,7 @@ async def put_snapshot(node: NodeView, call: Call) -> Reply:
         call.caller(node), call.body, allow_unchecked=call.options.flag(UNCHECKED)
     )
     await reached(node, index)
-    return json_reply(node, call, RestoreReport.from_attributes(report)) if wants_report else Reply()
+    return json_reply(node, call, RestoreReport.of(report)) if wants_report else Reply()
 
 
 async def plan_snapshot(node: NodeView, call: Call) -> Reply:
@@ -64,4 +72,4 @@ async def plan_snapshot(node: NodeView, call: Call) -> Reply:
     It has a path of its own, because an earlier release would ignore an option and restore.
     """
     await confirm(node)
-    return json_reply(node, call, RestoreReport.from_attributes(await node.backups.plan(call.body)))
+    return json_reply(node, call, RestoreReport.of(await node.backups.plan(call.body)))

@@ -6,8 +6,10 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
-from caserver.server.api.documents.ca import Count, Document
+from caserver.server.api.documents.ca import Coded, Count, Document, code_of
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.operations.cluster import FinishUpgrade
 from caserver.server.replication.levels import highest_level, running_releases, steps_to
@@ -29,6 +31,7 @@ class UpgradeStatus(Document, frozen=True):
     max_level: Annotated[int, Meta(description="Highest level that any server knows.")]
     hint: Annotated[str, Meta(description="Remaining steps of an upgrade; empty if there are none.")]
     servers: tuple[ServerRelease, ...]
+    hint_code: Coded | None
 
 
 async def get_upgrade(node: NodeView, call: Call) -> Reply:
@@ -58,5 +61,11 @@ def status_of(node: NodeView, level: int) -> UpgradeStatus:
         for name, each in running_releases(leadership).items()
         if name in leadership.servers
     )
-    hint = f"the upgrade to level {goal} is not finished: {steps_to(leadership, goal)}" if goal > level else ""
-    return UpgradeStatus(level, goal, hint, tuple(servers))
+    hint = NO_NOTE
+    if goal > level:
+        hint = Note(
+            NoteCode.FINISH_UPGRADE,
+            f"the upgrade to level {goal} is not finished: {steps_to(leadership, goal)}",
+            level=goal,
+        )
+    return UpgradeStatus(level, goal, hint, tuple(servers), code_of(hint))

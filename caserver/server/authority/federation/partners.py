@@ -9,6 +9,8 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note, distinct
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
 from caserver.pki.certificates import der_fingerprint, load_certificate, public_key_der
@@ -28,11 +30,6 @@ from caserver.server.state.stored.commands import AddPartner, PartnerCommand, Re
 from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
 from caserver.server.state.stored.model import CAState, RequestRecord
 from caserver.server.state.views.partner_views import bundle_problem, bundle_refusal
-
-_AFTER_REMOVAL = (
-    "open connections stay open, so restart the services that the partner may have called",
-    "take federated/{}.pem out of the configuration of programs: it trusts nobody now, and is gone after a reboot",
-)
 
 _log = structlog.get_logger("caserver.authority.federation")
 
@@ -61,7 +58,8 @@ class Partners:
         now = epoch_seconds(self._clock)
         command = AddPartner(attempt.caller.request_id, now, _added_at(present), partner, request.services is None)
         index = await _commit(attempt, command, "added")
-        omissions = map(printable, filter(None, dict.fromkeys((in_file, answer.fault))))
+        faults = map(printable, filter(None, (in_file, answer.fault)))
+        omissions = distinct(Note(NoteCode.PARTNER_BUNDLE_INCOMPLETE, fault, reason=fault) for fault in faults)
         warnings = *omissions, *_warnings(state, partner, request.services or (), now), *_equal_domains(state, answer)
         return PartnerChanged(index, (*warnings, *(_replacement_warnings(present, partner) if present else ())))
 
@@ -97,7 +95,7 @@ class Partners:
         index = await _commit(attempt, command, "removed" if services is None else "changed")
         has_lost = set(present.services) - set(services or ())
         unknown = _unknown_services(state, services or (), now)
-        return PartnerChanged(index, (*(each.format(domain) for each in _AFTER_REMOVAL if has_lost), *unknown))
+        return PartnerChanged(index, (*(_removal_warnings(domain) if has_lost else ()), *unknown))
 
 
 async def _commit(attempt: Attempt, command: PartnerCommand, event: str) -> int:
@@ -179,10 +177,14 @@ def _checked(services: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted(set(services)))
 
 
-def _unknown_services(state: CAState, services: tuple[str, ...], now: int) -> Iterator[str]:
+def _unknown_services(state: CAState, services: tuple[str, ...], now: int) -> Iterator[Note]:
     live = {name for batch in unexpired(state.ledger, now) for name in batch.services} if services else set()
     if names := sorted(set(services) - live):
-        yield f"{first_few(names)} {'have' if names[1:] else 'has'} no live leaf; if you expected one, check the name"
+        yield Note(
+            NoteCode.NO_LIVE_LEAF,
+            f"{first_few(names)} {'have' if names[1:] else 'has'} no live leaf; if you expected one, check the name",
+            services=names,
+        )
 
 
 def _added_at(partner: Partner | None) -> int:
@@ -193,66 +195,110 @@ def _withdrawn(partner: Partner) -> set[str]:
     return {name for name, count in partner.remote.withdrawals if count % 2} if partner.remote else set()
 
 
-def _replacement_warnings(former: Partner, partner: Partner) -> Iterator[str]:
+def _removal_warnings(domain: str) -> Iterator[Note]:
+    yield Note(
+        NoteCode.PARTNER_CONNECTIONS_STAY_OPEN,
+        "open connections stay open, so restart the services that the partner may have called",
+    )
+    yield Note(
+        NoteCode.PARTNER_FILE_ENDS,
+        f"take federated/{domain}.pem out of the configuration of programs: it trusts nobody now, and is gone after a reboot",
+        partner=domain,
+    )
+
+
+def _replacement_warnings(former: Partner, partner: Partner) -> Iterator[Note]:
     if dropped := {*former.bundle.roots} - {*partner.bundle.roots}:
-        yield (
+        yield Note(
+            NoteCode.PARTNER_ROOTS_DROPPED,
             f"roots of the former source that are no longer trusted: {len(dropped)}. Open connections stay open; if that "
-            "source was an impostor, restart the services that it may have called"
+            "source was an impostor, restart the services that it may have called",
+            count=len(dropped),
         )
     if returned := sorted(_withdrawn(former).intersection(map(der_fingerprint, partner.bundle.roots))):
-        yield (
+        yield Note(
+            NoteCode.PARTNER_ROOTS_RETURN,
             f"the former source had reported these roots as withdrawn, and they are trusted again: {first_few(returned)}. "
-            "Ask the partner: if it has restored an old backup, it must withdraw them again"
+            "Ask the partner: if it has restored an old backup, it must withdraw them again",
+            fingerprints=returned,
         )
     if partner.remote and len(_withdrawn(partner)) > partner.remote.withdrawals_offered:
-        yield (
+        yield Note(
+            NoteCode.PARTNER_ROOTS_STAY_REFUSED,
             "roots that this partner has reported as withdrawn stay refused, although it no longer reports that. Only if "
-            "the partner has never withdrawn them, remove it and add it again"
+            "the partner has never withdrawn them, remove it and add it again",
         )
 
 
-def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int) -> Iterator[str]:
+def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int) -> Iterator[Note]:
     domain, end = partner.trust_domain, expires_at(partner)
     if not partner.services:
-        yield f"no service gets the bundle yet; run: caserver connect ca partner set -service=NAME {domain}"
+        yield Note(
+            NoteCode.PARTNER_HAS_NO_SERVICE,
+            f"no service gets the bundle yet; run: caserver connect ca partner set -service=NAME {domain}",
+            partner=domain,
+        )
     if end is None or end <= now:
-        yield "the bundle has no valid root, so no leaf of the partner is accepted"
+        yield Note(
+            NoteCode.PARTNER_HAS_NO_VALID_ROOT,
+            "the bundle has no valid root, so no leaf of the partner is accepted",
+            partner=domain,
+        )
     roots = [load_certificate(encode_pem("CERTIFICATE", each)) for each in partner.bundle.roots]
     if upstreams := sorted(printable(each[:255]) for each in other_domains(partner.bundle.roots, domain)):
-        yield (
+        yield Note(
+            NoteCode.PARTNER_HAS_UPSTREAM,
             f"its roots belong to the trust domain {first_few(upstreams)}, which can then sign the identities of {domain}. "
-            f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver connect ca partner remove {domain}"
+            f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver connect ca partner remove {domain}",
+            partner=domain,
+            upstreams=upstreams,
         )
     yield from _unknown_services(state, named, now)
     yield from filter(None, [bundle_problem(state, [partner])])
     if partner.remote is not None and partner.remote.confirmed is None:
-        yield "it does not trust this cluster yet; give it the output of: caserver connect ca partner string"
+        yield Note(
+            NoteCode.PARTNER_DOES_NOT_TRUST_YET,
+            "it does not trust this cluster yet; give it the output of: caserver connect ca partner string",
+            partner=domain,
+        )
     theirs = {*map(public_key_der, roots)}
     if any(public_key_der(load_certificate(each.pem)) in theirs for each in state.roots):
-        yield (
+        yield Note(
+            NoteCode.PARTNER_HAS_OUR_ROOT,
             "both trust domains have the same root, so each can sign the identities of the other, with or without "
-            "federation; give each cluster a root of its own"
+            "federation; give each cluster a root of its own",
+            partner=domain,
         )
     yield from _overlaps(state, partner)
 
 
-def _equal_domains(state: CAState, answer: FetchResult) -> Iterator[str]:
+def _equal_domains(state: CAState, answer: FetchResult) -> Iterator[Note]:
     for domain in leaf_domains(state):
         if domain in answer.leaf_domains:
-            yield (
+            yield Note(
+                NoteCode.PARTNER_HAS_OUR_NAMES,
                 f"both clusters name their services SERVICE.{domain}, so a program that admits by name, such as nginx or "
                 "PostgreSQL, cannot tell the partner's services from yours; give the partner a port and a CA file of its own, "
-                "or give one cluster another domain"
+                "or give one cluster another domain",
+                domain=domain,
             )
 
 
-def _overlaps(state: CAState, partner: Partner) -> Iterator[str]:
+def _overlaps(state: CAState, partner: Partner) -> Iterator[Note]:
     domain = partner.trust_domain
     others = [each for each in partners_of(state) if each.trust_domain != domain]
     if names := [each.trust_domain for each in others if {*each.bundle.roots} & {*partner.bundle.roots}]:
-        yield f"it shares a root with {first_few(names)}, so each of these partners can sign the identities of the others"
+        yield Note(
+            NoteCode.PARTNERS_SHARE_ROOT,
+            f"it shares a root with {first_few(names)}, so each of these partners can sign the identities of the others",
+            partner=domain,
+            others=names,
+        )
     if names := [each.trust_domain for each in others if domain in other_domains(each.bundle.roots, each.trust_domain)]:
-        yield (
+        yield Note(
+            NoteCode.PARTNER_IS_UPSTREAM,
             f"the bundle of {first_few(names)} has a root of {domain}, which can sign its identities. Unless that is its "
-            "upstream CA, add that partner again with -replace and the right bundle"
+            "upstream CA, add that partner again with -replace and the right bundle",
+            partner=domain,
+            others=names,
         )

@@ -9,6 +9,8 @@ from immutables import Map
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, InvalidRequest
@@ -121,33 +123,50 @@ class Omissions:
             self._hosts, self._of_hosts = hosts, sum(bool(rules.fault(each)) for each, _ in host_claims(state))
 
 
-def template_warnings(state: CAState, new_domains: Collection[str], now: int) -> Iterator[str]:
+def template_warnings(state: CAState, new_domains: Collection[str], now: int) -> Iterator[Note]:
     """Warn if new templates give a service a name that earlier leaves of another one have."""
     for name in sorted({name for name, service in grants_of(state).freed if service}):
         label, _, domain = name.partition(".")
         if domain in new_domains and (use := _earlier_use(state, grants_of(state).freed, Claim(label, name), now)):
-            yield f"{use}, and can pose as {label} until then"
+            yield Note(
+                NoteCode.FORMER_OWNER_CAN_POSE,
+                f"{use}, and can pose as {label} until then",
+                name=name,
+                service=use.value("service"),
+                until=use.value("until"),
+            )
 
 
-def sharing_warnings(state: CAState, claims: Sequence[Claim], host_id: str, now: int) -> list[str]:
+def sharing_warnings(state: CAState, claims: Sequence[Claim], host_id: str, now: int) -> list[Note]:
     """Name the present and former owners of the shared names. One consent covers a whole command, also a mistyped name."""
     shared = [each for each in claims if each.shared]
     owners: defaultdict[str, set[str]] = defaultdict(set)
     for rival, host in other_owners(state, shared, host_id):
         owners[rival.name].add(_owner(rival, host))
-    present = {f"{name} is shared with {first_few(sorted(each))}" for name, each in owners.items()}
+    present = {
+        Note(NoteCode.NAME_SHARED, f"{name} is shared with {first_few(sorted(each))}", name=name, owners=sorted(each))
+        for name, each in owners.items()
+    }
     for name in (name for name, count in Counter(each.name for each in claims).items() if count > 1):
         services = [each.service for each in claims if each.name == name]
-        present.add(f"{name} is shared by several services of the host: {first_few(services)}")
+        present.add(
+            Note(
+                NoteCode.NAME_SHARED_ON_HOST,
+                f"{name} is shared by several services of the host: {first_few(services)}",
+                name=name,
+                services=services,
+            )
+        )
     former = {_earlier_use(state, grants_of(state).freed, each, now) for each in shared}
-    return sorted((present | former) - {""})
+    return sorted(filter(None, present | former))
 
 
-def address_warnings(state: CAState, claims: Iterable[Claim]) -> list[str]:
+def address_warnings(state: CAState, claims: Iterable[Claim]) -> list[Note]:
     """Warn if Java can crash on a leaf with one of these addresses."""
     if not (addresses := [general_name(each.name) for each in claims if is_address(each.name)]):
         return []
-    return names_crash(map(load_certificate, NameRules.in_force(state).constrained), addresses)
+    faults = names_crash(map(load_certificate, NameRules.in_force(state).constrained), addresses)
+    return [Note(NoteCode.JAVA_CAN_CRASH, fault, reason=fault) for fault in faults]
 
 
 def _faults(rules: NameRules, claims: Iterable[Owned]) -> list[str]:
@@ -192,14 +211,20 @@ def _check(state: CAState, claims: Sequence[Claim], former: Sequence[Claim], hos
             raise Conflict(f"{use}; wait, or {_SHARE}")
 
 
-def _earlier_use(state: CAState, freed: Map[tuple[str, str], FreedName], claim: Claim, now: int) -> str:
+def _earlier_use(state: CAState, freed: Map[tuple[str, str], FreedName], claim: Claim, now: int) -> Note:
     """Say which other service may still have a name, from a former grant or template; empty if none does."""
     label, _, domain = claim.name.partition(".")
     keys = sorted((*FREED.find(freed, claim.name), *FREED.find(freed, template_of(domain))))
     for service, each in ((service or label, freed[name, service]) for name, service in keys):
         if service != claim.service and (until := _in_use_until(state, service, each, now)) > now:
-            return f"leaves of the service {service} may have {claim.name} until {format_time(until)}"
-    return ""
+            return Note(
+                NoteCode.NAME_STILL_IN_USE,
+                f"leaves of the service {service} may have {claim.name} until {format_time(until)}",
+                name=claim.name,
+                service=service,
+                until=format_time(until),
+            )
+    return NO_NOTE
 
 
 def _in_use_until(state: CAState, service: str, freed: FreedName, now: int) -> int:

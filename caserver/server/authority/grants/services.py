@@ -9,6 +9,8 @@ from math import ceil
 from msgspec import UNSET
 
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few, last_argument
 from caserver.common.text.times import format_time
@@ -71,7 +73,7 @@ class ServiceGrants:
         state, request_id, now = attempt.state, attempt.caller.request_id, epoch_seconds(self._clock)
         grant = former = grants_of(state).services.get(request.service, NO_GRANT)
         key_type = former_type = _key_type(state, request.service)
-        trial_lines, trial_warnings = list[str](), list[str]()
+        trial_lines, trial_warnings = list[Note](), list[Note]()
         ends = self._expiries.of(state, request.service, now)
         if ends is None:
             _refuse_pattern(state, request.service)
@@ -86,7 +88,9 @@ class ServiceGrants:
                 key_type = request.key_type
                 command = SetKeyGrant(request_id, now, request.service, former, grant, key_type)
             elif grant == former:
-                return GrantChanged(state.index, grant, ("Nothing changes.",), (), key_type or UNSET)
+                return GrantChanged(
+                    state.index, grant, (Note(NoteCode.NOTHING_CHANGES, "Nothing changes."),), (), key_type or UNSET
+                )
         effects = (*trial_lines, *self._effects(state, request.service, former, grant))
         warnings = (*trial_warnings, *_warnings(state, request, former, grant, ends, now))
         result = Applied(state.index) if request.dry_run else await attempt.submit(command)
@@ -96,7 +100,7 @@ class ServiceGrants:
 
     async def _after_trial(
         self, state: CAState, request: ChangeKeyGrant, tried: Tried | None
-    ) -> tuple[list[str], list[str]]:
+    ) -> tuple[list[Note], list[Note]]:
         """Return the lines and the warnings about the trial of a key type; InvalidRequest if it stops the change."""
         after = algorithms_with(state, request.service, request.key_type)
         if len(after.own) > SERVICES_MAX:
@@ -116,9 +120,13 @@ class ServiceGrants:
             self._counted = occasion, live, (leaves := self._reissued(state))
         return renew_window(state, leaves)
 
-    def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[str]:
+    def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[Note]:
         within, longest = ceil(self._window(state)) + _NOTICE, settings_of(state).leaf_ttl
-        yield f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s."
+        yield Note(
+            NoteCode.LEAVES_FOLLOW,
+            f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s.",
+            seconds=within,
+        )
         pods = [each for each in self._pod_leaves(state) if each.service == service]
         yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()
         if grant.ttl != former.ttl:
@@ -127,7 +135,7 @@ class ServiceGrants:
 
 def _repeated(service: str, state: CAState, _record: RequestRecord) -> GrantChanged:
     grant = grants_of(state).services.get(service, NO_GRANT)
-    effects = ("An earlier attempt of this request made the change.",)
+    effects = (Note(NoteCode.ALREADY_DONE, "An earlier attempt of this request made the change."),)
     return GrantChanged(state.index, grant, effects, (), _key_type(state, service) or UNSET)
 
 
@@ -159,24 +167,43 @@ def _wanted(state: CAState, request: GrantRequest, former: ServiceGrant, now: in
 
 def _warnings(
     state: CAState, request: _Request, former: ServiceGrant, grant: ServiceGrant, ends: int | None, now: int
-) -> Iterator[str]:
+) -> Iterator[Note]:
     """``ends`` is when the last leaf of the service expires."""
     service = request.service
     if service in state.denied:
-        yield f"{service} is denied, so it gets no new leaf before: caserver connect ca allow {last_argument(service)}"
+        yield Note(
+            NoteCode.SERVICE_DENIED,
+            f"{service} is denied, so it gets no new leaf before: caserver connect ca allow {last_argument(service)}",
+            service=service,
+        )
     if ends is None:
-        yield f"{service} has no live leaf; if you expected one, check the name"
+        yield Note(
+            NoteCode.NO_LIVE_LEAF,
+            f"{service} has no live leaf; if you expected one, check the name",
+            services=[service],
+        )
     elif isinstance(request, RenewLeaves):
-        yield (
+        yield Note(
+            NoteCode.FORMER_KEYS_STAY_VALID,
             f"the former keys work until {format_time(ends)}; if one was stolen, run `caserver connect ca revoke` "
-            "with -service"
+            "with -service",
+            until=format_time(ends),
         )
     elif lost := [each.name for each in former.claims if each not in grant.claims]:
-        yield f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}"
+        yield Note(
+            NoteCode.GRANTED_NAMES_LOST,
+            f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}",
+            names=lost,
+            until=format_time(ends),
+        )
     added = [each for each in grant.claims if each not in former.claims]
     yield from (*sharing_warnings(state, added, "", now), *address_warnings(state, added))
     if hosts := _older_agents(state, service):
-        yield f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}"
+        yield Note(
+            NoteCode.OLDER_AGENTS_FOLLOW_LATE,
+            f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}",
+            hosts=hosts,
+        )
 
 
 def _older_agents(state: CAState, service: str) -> list[str]:
@@ -186,9 +213,13 @@ def _older_agents(state: CAState, service: str) -> list[str]:
     return sorted(host_title(each) for each in hosts if not names.isdisjoint(each.services))
 
 
-def _outage_text(ttl: int) -> str:
+def _outage_text(ttl: int) -> Note:
     agents, others = (short_duration(ttl * percent // 100) for percent in (_LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS))
-    return (
+    return Note(
+        NoteCode.OUTAGE_TOLERANCE,
         f"Leaves of {short_duration(ttl)} survive an outage of the CA of {agents} with an agent or Identity, "
-        f"and of {others} with other clients."
+        f"and of {others} with other clients.",
+        ttl=short_duration(ttl),
+        agents=agents,
+        others=others,
     )

@@ -6,6 +6,8 @@ import re
 from collections.abc import Collection, Iterator
 from urllib.parse import urlsplit
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.errors import InvalidRequest
 from caserver.pki.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
 from caserver.pki.spiffe import ServiceID
@@ -24,24 +26,24 @@ def refuse_document(url: str) -> None:
         raise InvalidRequest(f"URL: {url} is the address of a document, whose path verifiers add; give {issuer}")
 
 
-def cloud_warnings(state: CAState, datacenter: str, settings: JWTSettings) -> Iterator[str]:
+def cloud_warnings(state: CAState, datacenter: str, settings: JWTSettings) -> Iterator[Note]:
     """Yield the limits of clouds that the settings exceed. A later correction of the URL concerns every verifier."""
     url = urlsplit(settings.url)
     if url.scheme != "https":
         return
     if url.port:
-        yield AWS
+        yield Note(NoteCode.AWS_REFUSES_PORT, AWS, port=url.port)
     if settings.algorithm != "RS256":
-        yield ENTRA
+        yield Note(NoteCode.ENTRA_REFUSES_ALGORITHM, ENTRA, algorithm=settings.algorithm)
     services = {each.service for each in leaves(state.ledger)}
     subjects = (ServiceID(state.trust_domain or "", datacenter, each).uri for each in services)
     if len(longest := max(subjects, key=len, default="")) > GOOGLE_SUBJECT_MAX:
-        yield google(longest)
+        yield Note(NoteCode.GOOGLE_REFUSES_SUBJECT, google(longest), subject=longest)
 
 
 def wrong_port(
     url: str, *, servers: Collection[str], aliases: Collection[str], http: int | None, https: int | None
-) -> str:
+) -> Note:
     """Return a warning if the URL names a server, with a port at which it does not speak that scheme; otherwise an empty text.
 
     ``aliases`` are further names. One may be that of a load balancer with its own ports, so only swapped ports count there.
@@ -51,18 +53,21 @@ def wrong_port(
     right, other = (https, http) if parts.scheme == "https" else (http, https)
     names = (*servers, *aliases) if port == other else servers
     if port == right or parts.path.strip("/") or host not in {each.lower().removesuffix(".") for each in names}:
-        return ""
+        return NO_NOTE
     address = f"[{host}]" if ":" in host else host
     remedy = (
         f"run `caserver connect ca jwt-issuer enable -url=https://{address}:{https}`" if https else "set ports.https"
     )
-    return (
+    return Note(
+        NoteCode.ISSUER_PORT_WRONG,
         f"the servers do not answer {parts.scheme.upper()} at port {port}, so verifiers get no keys from {url}; unless a "
-        f"proxy answers there, {remedy}"
+        f"proxy answers there, {remedy}",
+        url=url,
+        port=port,
     )
 
 
-def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has_all_names: bool, servers: int) -> str:
+def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has_all_names: bool, servers: int) -> Note:
     """Return a warning if the URL seems to name a server that the cluster no longer has; otherwise an empty text.
 
     ``names`` are those of the servers, and ``ports`` those of this one. Only ``tls.auto`` knows all names, also that of a load
@@ -71,15 +76,17 @@ def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has
     parts = urlsplit(url)
     host = (parts.hostname or "").removesuffix(".")
     if parts.port in _WEB_PORTS or parts.path.strip("/"):
-        return ""
+        return NO_NOTE
     if host in {each.lower().removesuffix(".") for each in names}:
         is_lost = servers == 1 and parts.port not in ports
     else:
         is_lost = is_ip(host) or (has_all_names and parts.port in ports)
     if not is_lost:
-        return ""
-    return (
+        return NO_NOTE
+    return Note(
+        NoteCode.ISSUER_URL_LOST,
         f"the issuer URL {url} names no server of this cluster, so verifiers may get no keys; unless a proxy answers "
         "there, run `caserver connect ca jwt-issuer enable -url=URL`, or let that name lead to the servers and add it "
-        "to tls.names"
+        "to tls.names",
+        url=url,
     )

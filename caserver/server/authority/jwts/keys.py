@@ -16,6 +16,8 @@ from msgspec.structs import asdict, replace
 
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
 from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized
 from caserver.pki.jwt_key import JWTKey
@@ -136,11 +138,11 @@ class JWTKeys:
         return SigningKey(public, algorithm, sealed, at)
 
     async def _change(self, write: Write, request: ChangeIssuer) -> IssuerChanged:
-        warnings: tuple[str, ...] = await write.once(partial(self._configure, request), repeated=lambda *_: ())
+        warnings: tuple[Note, ...] = await write.once(partial(self._configure, request), repeated=lambda *_: ())
         await self._step()  # as ``run`` would in a moment, so that the keys exist when the caller has the answer
         return IssuerChanged(self._log.state.index, warnings)
 
-    async def _configure(self, request: ChangeIssuer, attempt: Attempt) -> tuple[str, ...]:
+    async def _configure(self, request: ChangeIssuer, attempt: Attempt) -> tuple[Note, ...]:
         """Store the settings, and return the warnings."""
         state, caller = attempt.state, attempt.caller
         if state.active_root is None:
@@ -188,13 +190,27 @@ def _wanted(former: JWTSettings, request: ChangeIssuer) -> JWTSettings:
     return settings
 
 
-def _warnings(state: CAState, former: JWTSettings | None, settings: JWTSettings | None) -> Iterator[str]:
+def _warnings(state: CAState, former: JWTSettings | None, settings: JWTSettings | None) -> Iterator[Note]:
     if settings is None:
-        yield "the keys are erased, so verifiers refuse all tokens as soon as they have fetched the keys again"
+        yield Note(
+            NoteCode.JWT_KEYS_ERASED,
+            "the keys are erased, so verifiers refuse all tokens as soon as they have fetched the keys again",
+        )
         return
     if former and former.url not in ("", settings.url):
-        yield f"verifiers that expect the issuer {former.url} refuse new tokens"
+        yield Note(
+            NoteCode.ISSUER_URL_CHANGES,
+            f"verifiers that expect the issuer {former.url} refuse new tokens",
+            former=former.url,
+        )
     if urlsplit(settings.url).path.strip("/"):
-        yield f"your proxy must pass {settings.url.rstrip('/')}/.well-known/ on to /.well-known/ of the servers"
+        yield Note(
+            NoteCode.ISSUER_NEEDS_PROXY,
+            f"your proxy must pass {settings.url.rstrip('/')}/.well-known/ on to /.well-known/ of the servers",
+            url=settings.url,
+        )
     if former is None and state.active_root is not None and state.active_root.custody.top_key is not Keeper.STATE:
-        yield "the signing key is not in Vault or the HSM: the disks and backups of the servers hold it, sealed"
+        yield Note(
+            NoteCode.JWT_KEY_ON_DISKS,
+            "the signing key is not in Vault or the HSM: the disks and backups of the servers hold it, sealed",
+        )

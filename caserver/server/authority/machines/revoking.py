@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
 from caserver.server.acl.auth_methods import usual_form
@@ -44,7 +46,7 @@ def _barred_by(state: CAState, stolen: Stolen) -> Principal | None:
     return (host and host.principal) or (stolen.bars_login and stolen.login) or None
 
 
-def bar_steps(state: CAState, stolen: Stolen) -> list[str]:
+def bar_steps(state: CAState, stolen: Stolen) -> list[Note]:
     """Describe the bar with which a revocation begins."""
     if (principal := _barred_by(state, stolen)) is None:
         return []
@@ -54,10 +56,18 @@ def bar_steps(state: CAState, stolen: Stolen) -> list[str]:
     where = f" at {first_few(methods)}" if methods else ""
     tokens = sum(each.accessor_id != stolen.id for each in logins_of(state.acl, [principal]))
     logins = f" Delete the tokens of logins that may be its own: {tokens}." if tokens else ""
-    return [f"Block all JWTs of {printable(principal.value)}{where}, until `caserver readmit`.{logins}"]
+    return [
+        Note(
+            NoteCode.BAR_SUBJECT,
+            f"Block all JWTs of {printable(principal.value)}{where}, until `caserver readmit`.{logins}",
+            subject=printable(principal.value),
+            methods=methods,
+            tokens=tokens,
+        )
+    ]
 
 
-def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
+def login_warnings(state: CAState, stolen: Stolen) -> list[Note]:
     """Say how the thief may get in again with a JWT. ``state`` is that before the request."""
     if (principal := _barred_by(state, stolen)) is not None:
         return _ways_around(state, principal)
@@ -67,42 +77,50 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[str]:
     if token and token.auth_method == HOST_METHOD:
         host = state.acl.host(token.subject)
         return [
-            (
+            Note(
+                NoteCode.HOST_CAN_LOG_IN,
                 f"{_FROM_LOGIN} of the host {host_title(host) if host else token.subject}, which can log in again with its key. "
-                f"If the thief has that key, run: caserver connect ca revoke -host={token.subject}"
+                f"If the thief has that key, run: caserver connect ca revoke -host={token.subject}",
+                host=token.subject,
             )
         ]
     login = stolen.login or (token and login_of(state.acl, token))
     if not login or is_barred(state, login):
         return []
     return [
-        (
+        Note(
+            NoteCode.SUBJECT_CAN_LOG_IN,
             f"{_FROM_LOGIN}, and its subject {printable(login.value) or '(none)'} can log in again and get new leaves. "
-            f"{_remedy(state, stolen, login)}"
+            f"{_remedy(state, stolen, login)}",
+            subject=printable(login.value),
         )
     ]
 
 
-def departure_warnings(state: CAState) -> list[str]:
+def departure_warnings(state: CAState) -> list[Note]:
     """Name the hosts that no change of the roots waits for. Without systemd, the end of the agent alone passes for a shutdown."""
     if not (left := sorted(host_title(each) for each in state.acl.hosts.values() if each.kept_until)):
         return []
     return [
-        (
+        Note(
+            NoteCode.HOSTS_SHUT_DOWN,
             "these hosts have reported a shutdown, so nothing waits for them. If a program still runs on one, it trusts the "
-            f"old roots until you start its agent: {first_few(left)}"
+            f"old roots until you start its agent: {first_few(left)}",
+            hosts=left,
         )
     ]
 
 
-def _after_deletion(state: CAState, stolen: Stolen) -> list[str]:
+def _after_deletion(state: CAState, stolen: Stolen) -> list[Note]:
     """The state forgets the machine of a deleted host, so the revocation of that host cannot bar the machine."""
     if stolen.name or state.acl.host(stolen.id) or not machine_methods(state):
         return []
     return [
-        (
+        Note(
+            NoteCode.MACHINE_NOT_BARRED,
             "this host was deleted before, so this revocation bars no machine. If the host had joined with a JWT, and "
-            "`caserver barred` lacks its machine, the thief can join again. Then run `caserver barred add`, or revoke its new host"
+            "`caserver barred` lacks its machine, the thief can join again. Then run `caserver barred add`, or revoke its new host",
+            host=stolen.id,
         )
     ]
 
@@ -123,7 +141,7 @@ def _remedy(state: CAState, stolen: Stolen, login: Principal) -> str:
     )
 
 
-def _ways_around(state: CAState, principal: Principal) -> list[str]:
+def _ways_around(state: CAState, principal: Principal) -> list[Note]:
     """Name the auth methods that accept a JWT without the barred claim, and the hosts that a barred subject may own."""
     methods = (each for each in state.acl.auth_methods.values() if each.config.bound_issuer == principal.issuer)
     others = sorted(
@@ -133,11 +151,18 @@ def _ways_around(state: CAState, principal: Principal) -> list[str]:
         return []
     if principal.claim == SUBJECT_CLAIM:
         return [
-            f"hosts that have joined with {first_few(others)} keep working; revoke those that belong to this subject"
+            Note(
+                NoteCode.JOINED_HOSTS_STAY,
+                f"hosts that have joined with {first_few(others)} keep working; revoke those that belong to this subject",
+                methods=others,
+            )
         ]
     return [
-        (
+        Note(
+            NoteCode.METHODS_LACK_CLAIM,
             f"these auth methods also accept JWTs of this issuer that lack the claim {printable(principal.claim)}: "
-            f"{first_few(others)}. If the thief can get such a JWT, give them the same MachineClaim, and revoke again"
+            f"{first_few(others)}. If the thief can get such a JWT, give them the same MachineClaim, and revoke again",
+            methods=others,
+            claim=printable(principal.claim),
         )
     ]

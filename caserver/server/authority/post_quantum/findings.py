@@ -12,6 +12,8 @@ from shlex import quote
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
@@ -37,7 +39,10 @@ _NO_REPORTS = "it sends no reports, like pods, `caserver cert` and agents before
 _GAPS = "some leaves have no record of their holders"
 _READERS = f"a program has lately read /.well-known/spiffe-bundle, which will fail: {NO_BUNDLE_FORM}"
 _TRUSTING = f"another caserver has lately fetched our roots as a partner, which will fail: {NO_BUNDLE_FORM}"
-_REVIVED = "Leaves get ML-DSA keys, too, because LeafKeyType or the key type of a service is still set."
+_REVIVED = Note(
+    NoteCode.MLDSA_LEAVES_RETURN,
+    "Leaves get ML-DSA keys, too, because LeafKeyType or the key type of a service is still set.",
+)
 _WORDS: Mapping[str, str] = {str(code): text for code, text in (REFUSALS | DOUBTS).items()}
 
 
@@ -108,16 +113,49 @@ def bundle_endpoints(census: Census) -> list[str]:
     return sorted({each.service for each in census.holdings if any(one.serves_bundle for one in each.reports)})
 
 
-def lines(result: TrialResult) -> list[str]:
+def lines(result: TrialResult) -> list[Note]:
     """Return the result for people."""
     leaves = f" and {', '.join(result.leaves)} leaves" if result.leaves else ""
-    found = [f"Trial of chains with an {result.root} root{leaves}:"]
-    found.append(f"  accept     {first_few([*result.accepting], _LINES_MAX) or '(none)'}")
+    found = [
+        Note(
+            NoteCode.TRIAL,
+            f"Trial of chains with an {result.root} root{leaves}:",
+            root=result.root,
+            leaves=list(result.leaves),
+        )
+    ]
+    found.append(
+        Note(
+            NoteCode.TRIAL_ACCEPTED,
+            f"  accept     {first_few([*result.accepting], _LINES_MAX) or '(none)'}",
+            services=list(result.accepting),
+        )
+    )
     for title, findings in (("refuse", result.refusing), ("unchecked", result.unchecked)):
-        found += (f"  {title:11}{_line(each)}" for each in findings[:_LINES_MAX])
+        found += (
+            Note(
+                NoteCode.TRIAL_FINDING,
+                f"  {title:11}{_line(each)}",
+                verdict=title,
+                service=each.service,
+                holders=list(each.holders),
+                reason=each.reason,
+            )
+            for each in findings[:_LINES_MAX]
+        )
         if len(findings) > _LINES_MAX:
-            found.append(f"  {title:11}{len(findings) - _LINES_MAX} more; -dry-run -format=json lists all")
-    return found + [f"  warning    {problem}; {remedy}" for problem, remedy in UNTRIED.items()]
+            found.append(
+                Note(
+                    NoteCode.MORE_TRIAL_FINDINGS,
+                    f"  {title:11}{len(findings) - _LINES_MAX} more; -dry-run -format=json lists all",
+                    verdict=title,
+                    count=len(findings) - _LINES_MAX,
+                )
+            )
+    return found + [
+        Note(NoteCode.NOT_TRIED, f"  warning    {problem}; {remedy}", reason=problem)
+        for problem, remedy in UNTRIED.items()
+    ]
 
 
 def _line(finding: TrialFinding) -> str:
@@ -127,7 +165,7 @@ def _line(finding: TrialFinding) -> str:
 
 def faults(result: TrialResult, consent: Consent) -> list[str]:
     """Return why the change must stop, with the remedies; nothing if the operator has accepted every doubt."""
-    found = []
+    found: list[str] = []
     if refusing := sorted({each.service for each in result.refusing} - {*consent.refusing}):
         names = quote(",".join(each.replace("%", "%25").replace(",", "%2C") for each in refusing[:_LINES_MAX]))
         found.append(f"Upgrade the services that refuse. To let them break instead, add -allow-refusal={names}")
@@ -150,15 +188,23 @@ def with_result(plan: Plan, result: TrialResult, consent: Consent) -> Plan:
     return replace(plan, trial=result, effects=effects, warnings=(*plan.warnings, *added))
 
 
-def warnings(result: TrialResult, consent: Consent, *, is_rotation: bool = False) -> Iterator[str]:
+def warnings(result: TrialResult, consent: Consent, *, is_rotation: bool = False) -> Iterator[Note]:
     """Name the services that the operator lets break, and the names that were not needed."""
     refusing = {each.service for each in result.refusing}
     if refusing:
         back = "run `caserver connect ca undo`" if is_rotation else "set the former key type"
-        yield f"these services have refused the trial: {first_few(sorted(refusing))}; if they fail with the new chains, {back}"
+        yield Note(
+            NoteCode.SERVICES_REFUSE_TRIAL,
+            f"these services have refused the trial: {first_few(sorted(refusing))}; if they fail with the new chains, {back}",
+            services=sorted(refusing),
+        )
     yield from _needless(result, consent)
 
 
-def _needless(result: TrialResult, consent: Consent) -> Iterator[str]:
+def _needless(result: TrialResult, consent: Consent) -> Iterator[Note]:
     if needless := sorted({*consent.refusing} - {each.service for each in result.refusing}):
-        yield f"-allow-refusal names services that have not refused: {first_few(needless)}"
+        yield Note(
+            NoteCode.NEEDLESS_CONSENT,
+            f"-allow-refusal names services that have not refused: {first_few(needless)}",
+            services=needless,
+        )

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.pki.certificates import uses_mldsa
@@ -83,14 +85,18 @@ def require_no_partner(state: CAState) -> None:
         )
 
 
-def way_back_warnings(before: Algorithms, after: Algorithms, *, is_cross_signed: bool) -> Iterator[str]:
+def way_back_warnings(before: Algorithms, after: Algorithms, *, is_cross_signed: bool) -> Iterator[Note]:
     """Say what stays of ML-DSA after a rotation to a classical root."""
     if after.root or not before.root:
         return
     if is_cross_signed:
-        yield (
+        yield Note(
+            NoteCode.MLDSA_LINK_STAYS,
             "new leaves carry a certificate that the ML-DSA root has signed, so programs without ML-DSA cannot load them "
-            "yet; to end that early, withdraw the ML-DSA root when all holders have moved"
+            "yet; to end that early, withdraw the ML-DSA root when all holders have moved",
         )
     if {after.default, *after.own.values()} & SETS.keys():
-        yield "all leaves get P-256 keys again; LeafKeyType and the key types of services apply only below an ML-DSA root"
+        yield Note(
+            NoteCode.ALL_LEAF_KEYS_CLASSICAL,
+            "all leaves get P-256 keys again; LeafKeyType and the key types of services apply only below an ML-DSA root",
+        )

@@ -18,6 +18,8 @@ import structlog
 from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, InvalidRequest, NotLeader, TrialEnded
 from caserver.pki.effect_report import TAG_LENGTH
@@ -125,12 +127,19 @@ class Trials:
             raise Conflict("the CA has changed during the trial; repeat the command")
         return tried.result
 
-    def proof_warnings(self, state: CAState) -> tuple[str, ...]:
+    def proof_warnings(self, state: CAState) -> tuple[Note, ...]:
         """Warn if this server came after the change to ML-DSA, and cannot prove its chains. That never stops a rotation."""
         if not state.has_mldsa_root or (own := self._libraries.own()).has_mldsa:
             return ()
         node = self._log.leadership.node
-        return (f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {NEWER_LIBRARY}",)
+        return (
+            Note(
+                NoteCode.PROOF_WITHOUT_HANDSHAKES,
+                f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {NEWER_LIBRARY}",
+                server=node,
+                library=own.version,
+            ),
+        )
 
     async def _run(self, write: Write, question: Question) -> Tried:
         trial_id = self._entropy.bytes(TAG_LENGTH // 2).hex()

@@ -12,6 +12,8 @@ from datetime import UTC, datetime
 
 from msgspec import Struct
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
@@ -32,7 +34,7 @@ class Bridge(Struct, frozen=True, kw_only=True):
 
     links: tuple[str, ...] = ()  # certificates of the operator that lead there
     signer: str | None = None  # the certificate that cross-signs
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Note, ...] = ()
 
     @property
     def is_promised(self) -> bool:
@@ -106,9 +108,11 @@ def plain_return(state: CAState, new: Lineage, links: tuple[str, ...] = ()) -> W
     former = state.root(new.root_id)
     if former is None or former.active or not any(root.below for root in state.roots):
         return None
-    warning = (
+    warning = Note(
+        NoteCode.NO_ROOM_TO_CROSS_SIGN,
         f"the chain below an external root leaves no room to cross-sign the root {former.id}; the trust bundle has it, but "
-        "programs with only a copy of a later root reject new leaves"
+        "programs with only a copy of a later root reject new leaves",
+        root=former.id,
     )
     return Without(links=links, warnings=(warning,))
 
@@ -120,13 +124,18 @@ def _first_choice(state: CAState, active: CARoot, new: Lineage, wanted: CAConfig
     old = lineage(active)
     given = _given_links(old, new, now)
     if active.key_type == MLDSA and (former := state.root(new.root_id)) and former.key_type != MLDSA:
-        warning = (
+        warning = Note(
+            NoteCode.MLDSA_DOES_NOT_CROSS_SIGN,
             f"the ML-DSA root does not cross-sign the root {former.id}, because programs without ML-DSA could not load that "
-            "chain; the trust bundle has both roots, but programs with only a copy of the ML-DSA root reject new leaves"
+            "chain; the trust bundle has both roots, but programs with only a copy of the ML-DSA root reject new leaves",
+            root=former.id,
         )
         return Without(warnings=(warning,))
     if wanted.force_without_cross_signing:
-        warning = "without cross-signing, proxies reject new leaves until they have fetched the new root"
+        warning = Note(
+            NoteCode.NOT_CROSS_SIGNED,
+            "without cross-signing, proxies reject new leaves until they have fetched the new root",
+        )
         return plain_return(state, new, given or ()) or Without(links=given or (), warnings=(warning,))
     if not old.usable_from <= now < old.usable_until:
         return Without(links=given or (), warnings=(_unusable(active, now),))
@@ -154,8 +163,15 @@ def _require_begun(state: CAState, active: CARoot, new: Lineage, now: int) -> No
         raise InvalidConfig(f"{_unusable(active, now)}; {remedy}")
 
 
-def _unusable(root: CARoot, now: int) -> str:
+def _unusable(root: CARoot, now: int) -> Note:
     if (begins := lineage(root).usable_from) > now:
-        return f"root {root.id} is not valid before {format_time(begins)} and cannot cross-sign the new root"
+        return Note(
+            NoteCode.OLD_ISSUER_NOT_YET_VALID,
+            f"root {root.id} is not valid before {format_time(begins)} and cannot cross-sign the new root",
+            root=root.id,
+            until=format_time(begins),
+        )
     what = "root" if root.not_after <= now else "the intermediate below root"
-    return f"{what} {root.id} has expired and cannot cross-sign the new root"
+    return Note(
+        NoteCode.OLD_ISSUER_EXPIRED, f"{what} {root.id} has expired and cannot cross-sign the new root", root=root.id
+    )

@@ -15,6 +15,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.pki.carried_path import in_one_path
@@ -58,7 +60,7 @@ class ProvenChain(Struct, frozen=True):
     cross_signed: tuple[str, ...]
     failures: tuple[str, ...]
     unreachable: tuple[str, ...]  # older roots (PEM) for which the chain has no place
-    warnings: tuple[str, ...]
+    warnings: tuple[Note, ...]  # they include the failures, which only a forced change passes
 
 
 class _Probe(Struct, frozen=True):
@@ -137,7 +139,8 @@ class ChainProof:
         cells = handshakes.cells(links, unreachable)
         failures, bundle = await self._failures(cells, now), (*handshakes.listed, handshakes.new_root)
         fault = None if failures else java_refusal(cells[0].endpoint.chain_pem, bundle, now)
-        return ProvenChain(links, failures, unreachable, (java_warning(fault),) if fault else ())
+        failed = tuple(Note(NoteCode.HANDSHAKE_FAILS, failure, reason=failure) for failure in failures)
+        return ProvenChain(links, failures, unreachable, (java_warning(fault),) if fault else failed)
 
     async def _failures(self, cells: list[Cell], now: datetime) -> tuple[str, ...]:
         return tuple(await self._workers.run(prove, cells, now))
@@ -150,8 +153,7 @@ class ChainProof:
             leaf = await self._probe(state, old.provider, lineage(old.root), now, old.effective.leaf_domains)
             present = leaf.with_chain(NewChains(state, active or old.root).at(int(now.timestamp())))
             former = [root for root in state.roots if not root.active and root.pem != root_pem]
-            refused = await self._failures([Cell(root.id, present, (root.pem,)) for root in former], now)
-            earlier = [root for root in former if not any(each.startswith(root.id) for each in refused)]
+            earlier = await self._workers.run(_accepting, former, present, now)
         openssl_only = active is not None and _is_refused(active, state.trust_domain or "")
         listed = oldest_first(state.roots)
         return _Handshakes(
@@ -186,7 +188,12 @@ class ChainProof:
         return _Probe(signed.pem, pkcs8_pem(key))
 
 
-def java_warnings(state: CAState, new: Lineage, way: Bridge, domains: tuple[str, ...], now: int) -> list[str]:
+def _accepting(roots: list[CARoot], endpoint: Credentials, now: datetime) -> list[CARoot]:
+    """Return the roots that are each enough for a proxy to accept ``endpoint``."""
+    return [root for root in roots if not prove([Cell(root.id, endpoint, (root.pem,))], now)]
+
+
+def java_warnings(state: CAState, new: Lineage, way: Bridge, domains: tuple[str, ...], now: int) -> list[Note]:
     """Foresee the warning of the proof for a plan, which signs nothing. A root that does not exist yet is left to the proof."""
     if not new.root:
         return []

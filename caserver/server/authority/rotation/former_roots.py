@@ -14,6 +14,8 @@ from msgspec.structs import replace
 
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import REDACTED, ROOT_ID_SHOWN, fold
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, RateLimited
@@ -247,15 +249,26 @@ def _decide(
         return plan, commands.DistrustRoot(request_id, now, root.id)
     if isinstance(request, ShortenChains):
         return _shortening(state, gone, request_id, now)
-    steps = tuple(f"Remove the root {each.id} from the trust bundle." for each in gone)
+    steps = tuple(removal_step(each.id) for each in gone)
     is_compromised = any(each.distrusted_at is not None for each in gone)
     warnings = [
-        f"this gives up the external root {each.id}: {way_to_return(state, each.pem)}" for each in gone if each.below
+        Note(
+            NoteCode.EXTERNAL_ROOT_GIVEN_UP,
+            f"this gives up the external root {each.id}: {way_to_return(state, each.pem)}",
+            root=each.id,
+        )
+        for each in gone
+        if each.below
     ]
     warnings += key_warnings(state, gone)
     warnings += [*withdrawal_warnings(state), *([_backup_advice(state)] if is_compromised else [])]
     plan = Plan(Effect.STORE, index, steps=steps, warnings=tuple(warnings))
     return plan, PruneRoots(now, state.ca_epoch, tuple(each.id for each in gone), request_id)
+
+
+def removal_step(root_id: str) -> Note:
+    """Describe the withdrawal of a root."""
+    return Note(NoteCode.REMOVE_ROOT, f"Remove the root {root_id} from the trust bundle.", root=root_id)
 
 
 def _shortening(state: CAState, gone: Sequence[CARoot], request_id: str, now: int) -> tuple[Plan, DropLinks]:
@@ -265,7 +278,14 @@ def _shortening(state: CAState, gone: Sequence[CARoot], request_id: str, now: in
         (root.id, pem) for root in state.roots for pem in offered(state, root) if pem not in offered(after, root)
     )
     in_use = dict.fromkeys(pem for root_id, pem in links if after.root(root_id) and describe(pem).not_after >= now)
-    steps = tuple(f"Take the {named(load_certificate(pem))} out of all chains." for pem in in_use)
+    steps = tuple(
+        Note(
+            NoteCode.DROP_LINK,
+            f"Take the {named(load_certificate(pem))} out of all chains.",
+            subject=describe(pem).subject,
+        )
+        for pem in in_use
+    )
     plan = Plan(Effect.STORE if steps else Effect.NOTHING, state.configuration_index, steps=steps)
     names = tuple((root_id, link_name(state, pem)) for root_id, pem in links)
     return plan, DropLinks(request_id, now, state.roots_index, names)
@@ -293,58 +313,99 @@ def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: boo
     return gone
 
 
-def distrust_steps(state: CAState, root: CARoot | None) -> tuple[str, ...]:
+def distrust_steps(state: CAState, root: CARoot | None) -> tuple[Note, ...]:
     """List what the leader does about a distrusted root, if there is one."""
     if root is None:
         return ()
     owner = "the intermediate below the root" if root.custody.signs_here and lineage(root).given else "the root"
-    others = ["Discard the CSR, because its key was stored in the same place."] if state.pending_key else []
-    others += ["Replace the keys of JWT-SVIDs, which ends all their tokens."] if state.jwt and state.jwt.keys else []
+    others = (
+        [Note(NoteCode.DISCARD_CSR, "Discard the CSR, because its key was stored in the same place.")]
+        if state.pending_key
+        else []
+    )
+    others += (
+        [Note(NoteCode.REPLACE_JWT_KEYS, "Replace the keys of JWT-SVIDs, which ends all their tokens.")]
+        if state.jwt and state.jwt.keys
+        else []
+    )
     if name := root.key_name:
         return (
-            f"{'Destroy' if destroys(state, name) else 'Stop using'} the key {name.label} of {owner} {root.id}.",
+            Note(
+                NoteCode.END_DEVICE_KEY,
+                f"{'Destroy' if destroys(state, name) else 'Stop using'} the key {name.label} of {owner} {root.id}.",
+                root=root.id,
+                label=name.label,
+                destroys=destroys(state, name),
+            ),
             *others,
         )
-    return (f"Erase the key of {owner} {root.id} on all servers.", *others)
+    return (Note(NoteCode.ERASE_ROOT_KEY, f"Erase the key of {owner} {root.id} on all servers.", root=root.id), *others)
 
 
-def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[str, ...]:
+def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[Note, ...]:
     """Say what remains to be done about a distrusted root, if there is one."""
     if root is None:
         return ()
     found = [
-        f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}"
+        Note(
+            NoteCode.WITHDRAWAL_NEEDED,
+            f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}",
+            root=root.id,
+        )
     ]
     if chain := lineage(root).given:
         found.append(
-            f"{named(load_certificate(chain[0]))} stays valid for every program that trusts this root itself: ask the owner of "
-            f"the root to revoke it. This cluster gives up the root: {way_to_return(state, root.pem)}"
+            Note(
+                NoteCode.INTERMEDIATE_STAYS_VALID,
+                f"{named(load_certificate(chain[0]))} stays valid for every program that trusts this root itself: ask the owner of "
+                f"the root to revoke it. This cluster gives up the root: {way_to_return(state, root.pem)}",
+                root=root.id,
+            )
         )
     if state.jwt and state.jwt.keys:
         found.append(
-            "all JWT-SVIDs end with their keys; make verifiers outside the mesh fetch the new keys, as by writing "
-            "auth/jwt/config in OpenBao"
+            Note(
+                NoteCode.JWTS_END,
+                "all JWT-SVIDs end with their keys; make verifiers outside the mesh fetch the new keys, as by writing "
+                "auth/jwt/config in OpenBao",
+            )
         )
     if root.custody.is_at_provider:
-        found.append(f"the key of the root is not in this cluster: delete it at the provider {root.provider}")
+        found.append(
+            Note(
+                NoteCode.KEY_STAYS_AT_PROVIDER,
+                f"the key of the root is not in this cluster: delete it at the provider {root.provider}",
+                provider=root.provider,
+            )
+        )
     if root.key_name and not root.key_name.made:
-        found.append(f"caserver has not made the key {root.key_name.label}, and leaves it: destroy it in the device")
+        found.append(
+            Note(
+                NoteCode.GIVEN_KEY_STAYS,
+                f"caserver has not made the key {root.key_name.label}, and leaves it: destroy it in the device",
+                label=root.key_name.label,
+            )
+        )
     found += [
-        f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}"
+        Note(
+            NoteCode.ROOT_HAS_SAME_KEY,
+            f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}",
+            root=each.id,
+        )
         for each in _with_key_of(state, root)
         if each.distrusted_at is None
     ]
     return (*found, *key_warnings(state, [root]), _backup_advice(state))
 
 
-def _backup_advice(state: CAState) -> str:
+def _backup_advice(state: CAState) -> Note:
     risk = "a new cluster that is restored from an older backup trusts the compromised root again"
     if state.level < REMOVALS_LEVEL:
         risk = (
             f"at cluster level {state.level}, an older backup or a configuration with that key "
             "brings the compromised root back"
         )
-    return f"{risk}; after the withdrawal, run: caserver snapshot save FILE"
+    return Note(NoteCode.BACK_UP_AFTERWARDS, f"{risk}; after the withdrawal, run: caserver snapshot save FILE")
 
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
@@ -395,37 +456,43 @@ def _unaffected(state: CAState, gone: Sequence[str]) -> Collection[str]:
     return {each.id for each in state.roots}.union(withdrawn_ids(state)).difference(gone)
 
 
-def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
+def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
     """Say which services and holders break when the roots with these IDs go."""
     behind = ending_with(state, census.behind, gone)
     unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
     renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}
     broken = {service for service, _ in behind} | (unknown - renewed)
-    lists = {
-        "services that break until they have a new leaf": sorted(broken),
-        "holders whose leaf proxies will reject": [" on ".join(each) for each in behind],
-        "services that may break": sorted(unknown - broken),
-        "leaves that end with it, and get no successor": sorted(
-            " on ".join(each) for each in ending_with(state, census.deleted, gone)
-        ),
-    }
-    warnings = [f"{title}: {_some(names)}" for title, names in lists.items() if names]
+    orphans = sorted(map(" on ".join, ending_with(state, census.deleted, gone)))
+    lists = (
+        (NoteCode.SERVICES_BREAK, "services that break until they have a new leaf", sorted(broken)),
+        (NoteCode.LEAVES_REJECTED, "holders whose leaf proxies will reject", [*map(" on ".join, behind)]),
+        (NoteCode.SERVICES_MAY_BREAK, "services that may break", sorted(unknown - broken)),
+        (NoteCode.LEAVES_END, "leaves that end with it, and get no successor", orphans),
+    )
+    warnings = [
+        Note(code, f"{title}: {_some(names)}", names=names, count=len(names)) for code, title, names in lists if names
+    ]
     warnings += [*_reported(state, census, gone, now), *departure_warnings(state)]
     warnings += pods_ending_with(state, census.pods, gone, now).lines()
     warnings += _chains_of_pods(state, census.pods, gone, now)
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
         warnings.append(
-            "these holders may still accept the compromised key, until they fetch the roots again; "
-            "to follow them, run: caserver connect ca leaves -root=former"
+            Note(
+                NoteCode.HOLDERS_ACCEPT_COMPROMISED_KEY,
+                "these holders may still accept the compromised key, until they fetch the roots again; "
+                "to follow them, run: caserver connect ca leaves -root=former",
+            )
         )
     if doubt := census.doubt(gone):
-        warnings.append(f"it is unknown who else needs these roots: {doubt}")
+        warnings.append(
+            Note(NoteCode.HOLDERS_UNKNOWN, f"it is unknown who else needs these roots: {doubt}", reason=doubt)
+        )
     elif census.restored.intersection(gone):
         warnings.append(AFTER_RESTORE)
     return warnings
 
 
-def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[str]:
+def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
     """Say why holders are behind or fail, and what to do. Those that cannot report have nothing to add."""
     timing = Timing.of(state, now, RENEW_WINDOW_MIN)
     evidence, names = (
@@ -437,17 +504,32 @@ def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> 
     ):
         contact = f" (last contact: {format_time(each.last_contact)})" if each.reason == Reason.SILENT else ""
         names[each.reason].append(f"{each.service} on {each.holder}{contact}")
-    found = [f"{_some(holders)}: {'; '.join(WORDS[reason])}" for reason, holders in names.items()]
+    found = [
+        Note(
+            NoteCode.HOLDERS_BEHIND,
+            f"{_some(holders)}: {'; '.join(WORDS[reason])}",
+            reason=str(reason),
+            holders=holders,
+            count=len(holders),
+        )
+        for reason, holders in names.items()
+    ]
     return found + ([READERS] if census.is_bundle_read or evidence.serves_bundle else [])
 
 
-def _chains_of_pods(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence[str], now: int) -> tuple[str, ...]:
+def _chains_of_pods(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence[str], now: int) -> tuple[Note, ...]:
     """Warn of pods that keep a chain to these roots. Their next leaves have one, too, until a root is known to go."""
     chained = [each for each in leaves if each.anchor in gone and each.root_id not in gone]
     going = {each.id for each in compromised_roots(state, now)}
     if any(each.anchor not in going for each in chained):
-        return (f"{_CHAINED}; so that they get other chains, run first: caserver connect ca distrust {gone[0]}",)
-    return PodWait.of(chained, now).lines(f"{_CHAINED}. They get other chains")
+        return (
+            Note(
+                NoteCode.POD_CHAINS_NEED_DISTRUST,
+                f"{_CHAINED}; so that they get other chains, run first: caserver connect ca distrust {gone[0]}",
+                root=gone[0],
+            ),
+        )
+    return PodWait.of(chained, now).lines(NoteCode.POD_CHAINS_END_AT_ROOT, f"{_CHAINED}. They get other chains")
 
 
 def _some(names: Sequence[str]) -> str:

@@ -13,6 +13,8 @@ from datetime import UTC, datetime
 
 from cryptography import x509
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.pki.certificates import extension, load_certificate, path_length_limit
 from caserver.pki.chain import intermediates_for, named
 from caserver.pki.given_chain import names_issuer_serial
@@ -91,7 +93,7 @@ def _refusal(root: CARoot, new: Lineage, short: dict[str, int]) -> str:
     return f"{limits}, so proxies that know only {known} would reject them; {remedy}"
 
 
-def limit_warnings(new: Lineage) -> tuple[str, ...]:
+def limit_warnings(new: Lineage) -> tuple[Note, ...]:
     """Warn of a new root or chain that will restrict later rotations."""
     if not new.root:
         return ()
@@ -101,11 +103,20 @@ def limit_warnings(new: Lineage) -> tuple[str, ...]:
             "so this cluster cannot cross-sign another root: `rotate` will need -force-without-cross-signing, and so will "
             "the answer to a stolen key; to avoid that, ask for a path length that is one greater"
         )
-        return tuple(f"{named(load_certificate(pem))} limits the path length, {warning}" for pem in found)
+        return tuple(
+            Note(
+                NoteCode.CHAIN_LIMITS_PATH,
+                f"{named(load_certificate(pem))} limits the path length, {warning}",
+                certificate=named(load_certificate(pem)),
+            )
+            for pem in found
+        )
     if (limit := path_length_limit(new.root)) is None:
         return ()
-    warning = (
+    warning = Note(
+        NoteCode.ROOT_LIMITS_PATH,
         f"the new root limits the path length to {limit}; each later rotation needs one CA certificate below it, and an "
-        "intermediate one more, so a later rotation may be refused while this root is listed"
+        "intermediate one more, so a later rotation may be refused while this root is listed",
+        limit=limit,
     )
     return (warning,)

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, fault_text
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
@@ -55,8 +57,14 @@ from caserver.server.state.views.partner_views import rotation_warnings
 _ORDER = tuple(Effect)  # smallest effect first
 # Not one of the warnings, which scripts expect to be empty for an ordinary rotation.
 _RESTARTS = (
-    "Programs that read roots only at their start, such as etcd and Mosquitto, need a restart or exec_roots.",
-    "Otherwise they reject leaves as soon as these have no cross-signed certificate: caserver help workload",
+    Note(
+        NoteCode.RESTART_FOR_ROOTS,
+        "Programs that read roots only at their start, such as etcd and Mosquitto, need a restart or exec_roots.",
+    ),
+    Note(
+        NoteCode.REJECTION_WITHOUT_RESTART,
+        "Otherwise they reject leaves as soon as these have no cross-signed certificate: caserver help workload",
+    ),
 )
 
 
@@ -172,7 +180,7 @@ def _written_plan(decision: _Decision, reason: str, leaves: int, pods: PodWait) 
     )
 
 
-def _warnings(decision: _Decision) -> Iterator[str]:
+def _warnings(decision: _Decision) -> Iterator[Note]:
     """Yield the warnings of a plan, in the order in which it shows them."""
     state, stored, intent, inspection = decision.state, decision.stored, decision.intent, decision.inspection
     wanted, new, way, rotation, now = intent.configuration, decision.new, decision.way, decision.rotation, decision.now
@@ -198,13 +206,17 @@ def _warnings(decision: _Decision) -> Iterator[str]:
         yield from left_behind_warning(state, wanted, inspection, way, now)
         yield from _way_back_warnings(state, wanted, inspection, way, now)
     if state.root(intent.returns_to) in revoked_roots(state):
-        yield "the unfinished revocation must withdraw this root, so it will replace the root again"
+        yield Note(
+            NoteCode.ROOT_BEING_REVOKED,
+            "the unfinished revocation must withdraw this root, so it will replace the root again",
+            root=intent.returns_to,
+        )
     yield from _return_warnings(state.root(intent.returns_to), wanted, now)
 
 
 def _way_back_warnings(
     state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int
-) -> Iterator[str]:
+) -> Iterator[Note]:
     """Say what stays of ML-DSA. A returning root keeps its links, and an ML-DSA root may have signed one of them."""
     before, after = Algorithms.of(state), algorithms_after(state, wanted)
     if before.root:
@@ -212,7 +224,7 @@ def _way_back_warnings(
         yield from way_back_warnings(before, after, is_cross_signed=way.is_promised or any(map(uses_mldsa, links)))
 
 
-def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[str]:
+def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[Note]:
     """Yield the lines that say which programs and pods need attention after the change."""
     if decision.rotation and decision.state.active_root:
         yield from _RESTARTS
@@ -223,7 +235,7 @@ def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[str]:
         yield from pods.lines()
 
 
-def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfiguration, now: int) -> tuple[str, ...]:
+def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfiguration, now: int) -> tuple[Note, ...]:
     """Warn if longer leaves would outlive a link that they carry."""
     active, leaf_ttl = state.active_root, wanted.effective.leaf_ttl
     if active is None or leaf_ttl <= stored.effective.leaf_ttl:
@@ -231,9 +243,11 @@ def _lifetime_warnings(state: CAState, wanted: CAConfiguration, stored: CAConfig
     carried = NewChains(with_effective(state, wanted), active).carried_until(now)
     if all(until + leaf_ttl <= describe(pem).not_after for pem, until in carried.items()):
         return ()
-    warning = (
+    warning = Note(
+        NoteCode.LEAVES_OUTLIVE_LINK,
         "new leaves can outlive their cross-signed certificate. Agents and caches handle that, but Java rejects the chain of "
-        f"a client that renews by NotAfter alone; for those, raise LeafCertTTL after {format_time(max(carried.values()))}"
+        f"a client that renews by NotAfter alone; for those, raise LeafCertTTL after {format_time(max(carried.values()))}",
+        until=format_time(max(carried.values())),
     )
     return (warning,)
 
@@ -360,21 +374,41 @@ def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now:
         raise InvalidConfig(f"the former root {former.id} expires at {expires}, before a leaf that is issued now")
 
 
-def _chain_warnings(state: CAState, new: Lineage, way: Bridge, now: int) -> list[str]:
+def _chain_warnings(state: CAState, new: Lineage, way: Bridge, now: int) -> list[Note]:
     """Warn of the powers of an external root, and of given certificates that have no use."""
     found = []
     if new.given:
         found.append(
-            f"every other CA below the root {describe(new.root).subject} can issue the IDs of this mesh, and proxies will "
-            "accept them; use a root that signs only for this mesh"
+            Note(
+                NoteCode.OTHER_CAS_CAN_ISSUE,
+                f"every other CA below the root {describe(new.root).subject} can issue the IDs of this mesh, and proxies will "
+                "accept them; use a root that signs only for this mesh",
+                subject=describe(new.root).subject,
+            )
         )
         found += strict_warnings(new.given, new.root)
         ends, old = new.usable_until, state.active_root and lineage(state.active_root)
         if ends < now + EXTERNAL_LEAD or (old and isinstance(way, SameRoot) and old.given and ends < old.usable_until):
-            found.append(f"this chain already ends at {format_time(ends)}; have the next one signed in time")
+            found.append(
+                Note(
+                    NoteCode.CHAIN_ENDS_SOON,
+                    f"this chain already ends at {format_time(ends)}; have the next one signed in time",
+                    until=format_time(ends),
+                )
+            )
     known = (*way.links, *(root.pem for root in state.roots))
     unused = (each for each in new.links if not any(same_pem(each, other) for other in known))
-    return [*found, *(f"{named(load_certificate(each))} is not part of the chain, and is ignored" for each in unused)]
+    return [
+        *found,
+        *(
+            Note(
+                NoteCode.CERTIFICATE_IGNORED,
+                f"{named(load_certificate(each))} is not part of the chain, and is ignored",
+                subject=describe(each).subject,
+            )
+            for each in unused
+        ),
+    ]
 
 
 def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]:
@@ -385,23 +419,29 @@ def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]
     return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
 
 
-def _leaving_warnings(active: CARoot | None, stored: CAConfiguration, new: Lineage) -> tuple[str, ...]:
+def _leaving_warnings(active: CARoot | None, stored: CAConfiguration, new: Lineage) -> tuple[Note, ...]:
     """Warn if an operator's root is replaced although the request has named no other one."""
     if active is None or not stored.custody.own or new.custody.own or new.root_id == active.id:
         return ()
     successor = "the root of the provider" if new.root and new.custody.is_at_provider else "a generated root"
-    return (f"your own root {active.id} is replaced by {successor}",)
+    return (Note(NoteCode.OWN_ROOT_REPLACED, f"your own root {active.id} is replaced by {successor}", root=active.id),)
 
 
-def _custody_warnings(state: CAState, stored: CAConfiguration, new: Lineage) -> Iterator[str]:
+def _custody_warnings(state: CAState, stored: CAConfiguration, new: Lineage) -> Iterator[Note]:
     """Warn of CA keys on the disks of the servers, where an operator may not expect them."""
     if stored.custody.is_in_device and new.custody.top_key is Keeper.STATE:
-        yield "the next CA key is not in the device: the disks and backups of the servers hold it, sealed"
+        yield Note(
+            NoteCode.CA_KEY_OUTSIDE_DEVICE,
+            "the next CA key is not in the device: the disks and backups of the servers hold it, sealed",
+        )
     if new.custody.is_in_device and state.pending_key and not state.pending_key.key_name:
-        yield "the key of the waiting CSR is not in the device; to erase it, run: caserver connect ca csr -discard"
+        yield Note(
+            NoteCode.CSR_KEY_OUTSIDE_DEVICE,
+            "the key of the waiting CSR is not in the device; to erase it, run: caserver connect ca csr -discard",
+        )
 
 
-def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -> tuple[str, ...]:
+def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -> tuple[Note, ...]:
     """Warn if ``AutoRotate`` would end the return to a former root."""
     if (
         former is None
@@ -411,4 +451,10 @@ def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -
     ):
         return ()
     remedy = "to keep it, run first: caserver connect ca update AutoRotate=false"
-    return (f"AutoRotate replaces this root at once, because a third of its lifetime or less is left; {remedy}",)
+    return (
+        Note(
+            NoteCode.ROOT_ROTATES_AT_ONCE,
+            f"AutoRotate replaces this root at once, because a third of its lifetime or less is left; {remedy}",
+            root=former.id,
+        ),
+    )

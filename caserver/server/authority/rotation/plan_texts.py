@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
@@ -18,13 +20,15 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.stored.model import CARoot, CAState, Effective
 from caserver.server.state.views.lineage import Lineage, lineage
 
-_PROVE = "Prove by TLS handshakes in memory that old and new proxies accept each other."
-_PROVE_NEW = "Prove by TLS handshakes in memory that proxies with the new root accept new leaves."
+_PROVE = Note(NoteCode.PROVE_CHAINS, "Prove by TLS handshakes in memory that old and new proxies accept each other.")
+_PROVE_NEW = Note(
+    NoteCode.PROVE_NEW_CHAIN, "Prove by TLS handshakes in memory that proxies with the new root accept new leaves."
+)
 
 
 def effects(
     changed: Collection[SettingChange], wanted: CAConfiguration, next_rotation: int | None, now: int, *, window: int
-) -> tuple[str, ...]:
+) -> tuple[Note, ...]:
     """Say what the changed settings do, or that they do nothing; ``next_rotation`` is that of ``AutoRotate``, if known."""
     effective, direct = wanted.effective, not wanted.settings.has_intermediate
     limit = effective.csr_max_per_second
@@ -46,7 +50,11 @@ def effects(
     }
     if wanted.custody.own:
         texts["PrivateKeyType"] = texts["PrivateKeyBits"] = "The key type applies to the next generated root or CSR."
-    return tuple(dict.fromkeys(text for each in changed if (text := texts.get(each.key))))
+    settings: dict[str, list[str]] = {}  # several settings can share one effect
+    for change in changed:
+        if text := texts.get(change.key):
+            settings.setdefault(text, []).append(change.key)
+    return tuple(Note(NoteCode.SETTINGS_CHANGE, text, settings=keys) for text, keys in settings.items())
 
 
 def _leaf_keys(wanted: Effective, window: int) -> str:
@@ -70,21 +78,31 @@ def _subject(wanted: Effective, window: int) -> str:
     return f"Leaves {change} within {window} s; those of agents before release 0.3.0 at their next renewal."
 
 
-def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[str]:
+def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[Note]:
     """Warn of the clients that lose a name, and of the services that cannot log in with another LeafCommonName."""
     if lost := [template_of(each) for each in former.leaf_domains if each not in wanted.leaf_domains]:
-        yield f"clients that connect to {', '.join(lost)} refuse the new leaves, unless you grant that name"
+        yield Note(
+            NoteCode.TEMPLATE_NAMES_LOST,
+            f"clients that connect to {', '.join(lost)} refuse the new leaves, unless you grant that name",
+            names=lost,
+        )
     if former.subject_domain == wanted.subject_domain:
         return
     if former.subject_domain:
-        yield f"servers that know their users as {template_of(former.subject_domain)} refuse the new leaves"
+        yield Note(
+            NoteCode.COMMON_NAME_LOST,
+            f"servers that know their users as {template_of(former.subject_domain)} refuse the new leaves",
+            name=template_of(former.subject_domain),
+        )
     if not (domain := wanted.subject_domain):
         return
     services = {service for batch in unexpired(state.ledger, now) for service in batch.services}
     if lacking := sorted(each for each in services if not common_name(each, domain)):
-        yield (
+        yield Note(
+            NoteCode.NO_COMMON_NAME,
             f"these services get no common name: {first_few(lacking)}; it needs a name of lower-case "
-            f"letters, digits and hyphens, with at most {COMMON_NAME_MAX - len(domain) - 1} characters"
+            f"letters, digits and hyphens, with at most {COMMON_NAME_MAX - len(domain) - 1} characters",
+            services=lacking,
         )
 
 
@@ -110,25 +128,33 @@ def steps(
     *,
     window: int,
     distrusted: CARoot | None = None,
-) -> tuple[str, ...]:
+) -> tuple[Note, ...]:
     """List what the leader does, in this order; ``window`` is the seconds for the reissue of all leaves."""
     if effect is Effect.STORE:
-        return "Store the settings.", *_reissue_step(state, wanted.effective, window)
+        return Note(NoteCode.STORE_SETTINGS, "Store the settings."), *_reissue_step(state, wanted.effective, window)
     if effect is Effect.RENEW and not wanted.settings.has_intermediate:
         return (
             _PROVE,
-            "Use the new certificate for all leaves from then on.",
-            f"Reissue all leaves within {window} s.",
-            "Destroy the former key, if it is another one and caserver has made it."
+            Note(NoteCode.USE_CERTIFICATE, "Use the new certificate for all leaves from then on."),
+            _reissue(window),
+            Note(NoteCode.DESTROY_FORMER_KEY, "Destroy the former key, if it is another one and caserver has made it.")
             if wanted.custody.is_in_device
-            else "Erase the former key on all servers, if it is another one.",
+            else Note(NoteCode.ERASE_FORMER_KEY, "Erase the former key on all servers, if it is another one."),
         )
     if effect is Effect.RENEW:
         return (
-            f"Create an intermediate in {wanted.provider.capitalize()}, below the same root.",
+            Note(
+                NoteCode.CREATE_INTERMEDIATE,
+                f"Create an intermediate in {wanted.provider.capitalize()}, below the same root.",
+                provider=wanted.provider,
+            ),
             _PROVE,
-            "Use the new intermediate for all leaves from then on.",
-            f"Remove the former intermediate from {wanted.provider.capitalize()}.",
+            Note(NoteCode.USE_INTERMEDIATE, "Use the new intermediate for all leaves from then on."),
+            Note(
+                NoteCode.REMOVE_INTERMEDIATE,
+                f"Remove the former intermediate from {wanted.provider.capitalize()}.",
+                provider=wanted.provider,
+            ),
         )
     if rotation is None:
         return ()
@@ -136,48 +162,74 @@ def steps(
     return (_root_step(wanted, rotation), *transition)
 
 
-def chain_effect(new: Lineage) -> Iterator[str]:
+def chain_effect(new: Lineage) -> Iterator[Note]:
     """Name the intermediate below an external root, if there is one."""
     if new.given:
-        yield f"The intermediate is {describe(new.signer).subject}, until {format_time(new.usable_until)}."
+        yield Note(
+            NoteCode.GIVEN_INTERMEDIATE,
+            f"The intermediate is {describe(new.signer).subject}, until {format_time(new.usable_until)}.",
+            subject=describe(new.signer).subject,
+            until=format_time(new.usable_until),
+        )
 
 
-def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[str, ...]:
+def _reissue(seconds: int) -> Note:
+    return Note(NoteCode.REISSUE_LEAVES, f"Reissue all leaves within {seconds} s.", seconds=seconds)
+
+
+def _reissue_step(state: CAState, wanted: Effective, window: int) -> tuple[Note, ...]:
     """Return the step that other DNS names need."""
     if state.configuration is None or state.configuration.stored.effective.naming == wanted.naming:
         return ()
-    return (f"Reissue all leaves within {window} s.",)
+    return (_reissue(window),)
 
 
-def _root_step(wanted: CAConfiguration, rotation: RootChange) -> str:
+def _root_step(wanted: CAConfiguration, rotation: RootChange) -> Note:
     _, path = wanted.settings.root_setting
     where = f" at {path} in {wanted.provider.capitalize()}" if path else ""
     if rotation.to_root_id:
-        return f"Use the root {rotation.to_root_id}{where}."
+        return Note(NoteCode.USE_ROOT, f"Use the root {rotation.to_root_id}{where}.", root=rotation.to_root_id)
     if wanted.custody.own:
-        return f"Create a root for your {wanted.custody.key_setting}."
+        return Note(
+            NoteCode.CREATE_ROOT_FOR_KEY,
+            f"Create a root for your {wanted.custody.key_setting}.",
+            setting=wanted.custody.key_setting,
+        )
     if wanted.custody.is_in_device:
         where = " in the device"
-    return (
-        f"Generate a root with an {wanted.effective.private_key_type} {wanted.effective.private_key_bits} key{where}."
+    return Note(
+        NoteCode.GENERATE_ROOT,
+        f"Generate a root with an {wanted.effective.private_key_type} {wanted.effective.private_key_bits} key{where}.",
+        key_type=wanted.effective.private_key_type,
+        bits=wanted.effective.private_key_bits,
     )
 
 
-def _transition(state: CAState, way: Bridge, rotation: RootChange, erasure: Sequence[str]) -> list[str]:
-    active, found = state.active_root, list[str]()
+def _transition(state: CAState, way: Bridge, rotation: RootChange, erasure: Sequence[Note]) -> list[Note]:
+    active, found = state.active_root, list[Note]()
     if active is None:
         return found
     if isinstance(way, CrossSign):
         until = format_time(way.until)
         found.append(
-            f"Cross-sign it with the old {'intermediate' if lineage(active).given else 'root'}, until {until}."
+            Note(
+                NoteCode.CROSS_SIGN,
+                f"Cross-sign it with the old {'intermediate' if lineage(active).given else 'root'}, until {until}.",
+                until=until,
+            )
         )
     found += [
         _PROVE if way.is_promised else _PROVE_NEW,
-        "Activate the new root on all servers at once.",
+        Note(NoteCode.ACTIVATE_ROOT, "Activate the new root on all servers at once."),
         *erasure,
-        f"Reissue all leaves within {rotation.reissue_seconds} s.",
+        _reissue(rotation.reissue_seconds),
     ]
     if rotation.old_root_removed_at is not None:
-        found.append(f"Remove the old root after {format_time(rotation.old_root_removed_at)}, when no leaf needs it.")
+        found.append(
+            Note(
+                NoteCode.REMOVE_OLD_ROOT_LATER,
+                f"Remove the old root after {format_time(rotation.old_root_removed_at)}, when no leaf needs it.",
+                after=format_time(rotation.old_root_removed_at),
+            )
+        )
     return found

@@ -13,6 +13,7 @@ from msgspec import UNSET, Struct
 from msgspec.structs import asdict, replace
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
+from caserver.common.notes import Note
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
@@ -43,7 +44,7 @@ class PreparedChange(Struct, frozen=True):
     """The command that completes a change, and warnings for the caller."""
 
     command: ActivateRoot | SetIntermediate
-    warnings: tuple[str, ...]
+    warnings: tuple[Note, ...]
 
 
 class Preparation:
@@ -98,7 +99,7 @@ class Preparation:
             root=self._new_root(configuration, prepared, (*chain.cross_signed, *earlier)),
             cleanup_not_before=None if state.active_root is None else epoch_seconds(self._clock) + CLEANUP_AFTER,
         )
-        return PreparedChange(command, (*prepared.warnings, *chain.failures, *chain.warnings, *notes))
+        return PreparedChange(command, (*prepared.warnings, *chain.warnings, *notes))
 
     async def _renewal(
         self,
@@ -136,7 +137,7 @@ class Preparation:
             command = SetOwnIntermediate(
                 **asdict(command), chain=prepared.chain, sealed_key=self._sealed(prepared, root.id)
             )
-        return PreparedChange(command, (*prepared.warnings, *proven.failures, *proven.warnings))
+        return PreparedChange(command, (*prepared.warnings, *proven.warnings))
 
     def _sealed(self, prepared: Prepared, root_id: RootID) -> Sealed | None:
         if prepared.signing_key is None:

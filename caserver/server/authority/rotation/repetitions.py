@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.server.authority.rotation.revocation_plan import REPEATED, repeated
 from caserver.server.operations.ca import RevocationReport
 from caserver.server.state.machine.revocation import course_of, era_of, is_unfinished, latest_deletions
@@ -16,9 +18,10 @@ from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.stored.revocation_commands import ExpectRepetition
 
 EXPECTED_FOR = 3600  # seconds after the end of the revocation
-_NOTHING_NEW = (
+_NOTHING_NEW = Note(
+    NoteCode.NOTHING_NEW_REVOKED,
     "nothing new is revoked: the same command was blocked before, and the leader has finished that revocation. "
-    "If the same name was stolen again, run the command once more"
+    "If the same name was stolen again, run the command once more",
 )
 
 

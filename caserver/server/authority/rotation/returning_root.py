@@ -15,6 +15,8 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, load_certificate, uri_sans
@@ -119,16 +121,21 @@ def returning_roots(state: CAState, root_pem: str | None, chain: Sequence[str], 
     return terms.root_ids
 
 
-def return_warnings(state: CAState, root_pem: str, chain: Sequence[str]) -> tuple[str, ...]:
+def return_warnings(state: CAState, root_pem: str, chain: Sequence[str]) -> tuple[Note, ...]:
     """Say what the cluster cannot check about a return."""
     root_id, after = describe(root_pem).id, format_time(terms_of(state, root_pem, chain).after)
-    unchecked = (
+    unchecked = Note(
+        NoteCode.WITHDRAWN_ROOT_RETURNS,
         f"the withdrawn root {root_id} returns; the intermediates that this cluster remembers below it ended by {after}, "
         "and their keys stay barred. Its owner must confirm that the key of the root never left its care, and that every "
-        "other certificate for this mesh has expired, also one that was never installed"
+        "other certificate for this mesh has expired, also one that was never installed",
+        root=root_id,
+        after=after,
     )
-    older = (
+    older = Note(
+        NoteCode.OLDER_CLIENTS_REFUSE_ROOT,
         "workload agents and Python clients of release 0.2.0 that saw the withdrawal refuse this root, and get no new "
-        "leaf; upgrade them first, or give a new certificate for the key of the root"
+        "leaf; upgrade them first, or give a new certificate for the key of the root",
+        root=root_id,
     )
     return (unchecked, older) if root_id in barred_roots(state) else (unchecked,)

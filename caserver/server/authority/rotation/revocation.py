@@ -23,6 +23,8 @@ from msgspec.structs import asdict, replace
 
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few
 from caserver.errors import (
     CaserverError,
@@ -40,7 +42,7 @@ from caserver.server.authority.access.tokens import Tokens
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
-from caserver.server.authority.rotation.former_roots import keep_stranded
+from caserver.server.authority.rotation.former_roots import keep_stranded, removal_step
 from caserver.server.authority.rotation.repetitions import as_repetition, expectation, is_repetition
 from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
@@ -76,7 +78,6 @@ from caserver.server.state.stored.revocation_commands import (
     KeepStranded,
     SteerRevocation,
 )
-from caserver.server.state.views.partner_views import unconfirmed_rotation
 
 _SHOWN_MAX = 64  # characters of an unknown name
 # Seconds between two looks of the leader. They grow with the time that a step has taken, and with the cost of a census.
@@ -86,10 +87,6 @@ _PAUSE_IDLE = 10.0  # after a failed step, and while only a caller can continue 
 _PAUSE_SHARE = 0.04
 _LOOK_WAIT = 3.0  # seconds that a reader waits for the first look at a step
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
-_NEW_FILE = (
-    "the trust bundle has changed since you last gave -delivered={}, so the flag does not count this time; when that "
-    "partner has the present output of `caserver connect ca partner export`, give it again"
-)
 _ALLOWED = {  # by the last step of a request
     RevocationStep.ROTATE: {Move.END},
     RevocationStep.SHORTEN: {Move.SHORTEN, Move.END},
@@ -231,7 +228,7 @@ class Revocations:
             report = await self._continue(
                 write, attempt, replace(request, delivered=UNSET) if request.orders else request
             )
-        report = replace(report, warnings=(*map(_NEW_FILE.format, _outdated_files(before, request)), *report.warnings))
+        report = replace(report, warnings=(*map(_new_file, _outdated_files(before, request)), *report.warnings))
         stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
         if stolen is None:
             return report
@@ -283,16 +280,20 @@ class Revocations:
     async def _plan(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
         gone = plans.roots_to_go(state, epoch_seconds(self._clock))
-        changes, steps, warnings = plans.root_changes(state, gone), list[str](), list[str]()
+        changes, steps, warnings = plans.root_changes(state, gone), list[Note](), list[Note]()
         for change in changes:
             dry_run = replace(change, dry_run=True)
             plan = await self._take(write.step(dry_run, write.caller.request_id), dry_run)
             if plan.faults and change is changes[0]:  # a later change may need this one
                 raise InvalidRequest(f"the revocation would stop before its end: {'; '.join(plan.faults)}")
             steps.append(_described(state, change, plan))
-            warnings += _warnings(state, change, plan)
-        steps += ["Wait until the honest holders have new leaves, then shorten the chains."] if gone else []
-        steps += [_removal(root.id) for root in gone]
+            warnings += _warnings(change, plan)
+        steps += (
+            [Note(NoteCode.SHORTEN_CHAINS, "Wait until the honest holders have new leaves, then shorten the chains.")]
+            if gone
+            else []
+        )
+        steps += [removal_step(root.id) for root in gone]
         report = (await self._observer.look(state, delivered=request.delivered or ())).report
         return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
 
@@ -304,10 +305,10 @@ class Revocations:
         may_step = not is_held(self._log.state)
         if not may_step and request.step is not RevocationStep.ROTATE:
             raise Conflict(_ON_HOLD)
-        steps = list[str]()
-        warnings = list[str]()
+        steps = list[Note]()
+        warnings = list[Note]()
         while (may_step or request.stolen) and (changes := plans.root_changes(self._log.state, self._gone())):
-            warnings += _warnings(before, changes[0], await self._step(write, changes[0], steps))
+            warnings += _warnings(changes[0], await self._step(write, changes[0], steps))
         # The delivered file is outdated after a change of the roots, also after that by an earlier attempt.
         is_late = request.step is not RevocationStep.ROTATE and not revoked_roots(before)
         if is_late or _root_ids(self._log.state) != _root_ids(before):
@@ -315,7 +316,7 @@ class Revocations:
         report = await self._advance(write, attempt, request, steps)
         return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
 
-    async def _advance(self, write: Write, attempt: Attempt, request: Revoke, steps: list[str]) -> RevocationReport:
+    async def _advance(self, write: Write, attempt: Attempt, request: Revoke, steps: list[Note]) -> RevocationReport:
         """Carry out the moves after the rotation."""
         look = await self._look(request)
         unknown = look.report.unknown  # a withdrawal drops those leaves from the ledger
@@ -330,7 +331,7 @@ class Revocations:
             elif Move.WITHDRAW in _ALLOWED[request.step]:
                 while gone := self._gone():
                     await self._step(write, WithdrawRoot(gone[0].id), [])
-                steps += map(_removal, look.report.root_ids)
+                steps += map(removal_step, look.report.root_ids)
                 look = await self._look(replace(request, delivered=UNSET))
             else:
                 break
@@ -364,7 +365,7 @@ class Revocations:
     def _gone(self) -> list[CARoot]:
         return plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
 
-    async def _step(self, write: Write, step: Step, steps: list[str]) -> Plan:
+    async def _step(self, write: Write, step: Step, steps: list[Note]) -> Plan:
         """Take a step under a request ID of its own, and add its description to ``steps``."""
         state = self._log.state
         try:
@@ -417,10 +418,11 @@ def _occasion(state: CAState, _leadership: Leadership) -> object:
     return occasion_of(state)
 
 
-def _warnings(state: CAState, step: Step, plan: Plan) -> list[str]:
+def _warnings(step: Step, plan: Plan) -> list[Note]:
     """Return the warnings of a rotation that the revocation does not have in other words."""
-    repeated = [*unconfirmed_rotation(state)]
-    return [warning for warning in plan.warnings if warning not in repeated] if isinstance(step, RotateRoot) else []
+    if not isinstance(step, RotateRoot):
+        return []
+    return [warning for warning in plan.warnings if warning.code is not NoteCode.PARTNERS_MAY_MISS_ROTATION]
 
 
 def _root_ids(state: CAState) -> list[RootID]:
@@ -435,27 +437,43 @@ def _require_files(state: CAState, delivered: Sequence[str]) -> None:
         raise InvalidRequest(f'delivered: "{name[:_SHOWN_MAX]}" is no partner with the profile file; {remedy}')
 
 
-def _first_steps(state: CAState, stolen: Stolen) -> list[str]:
+def _first_steps(state: CAState, stolen: Stolen) -> list[Note]:
     if stolen.kind == "service":
-        return [f"Refuse further leaves for the present keys of the {stolen}."]
+        return [
+            Note(
+                NoteCode.REFUSE_KEYS, f"Refuse further leaves for the present keys of the {stolen}.", service=stolen.id
+            )
+        ]
     exists = state.acl.host(stolen.id) if stolen.kind == "host" else state.acl.tokens.get(stolen.id)
-    return [*([f"Delete the {stolen}."] if exists else []), *bar_steps(state, stolen)]
+    deletion = Note(NoteCode.DELETE_STOLEN, f"Delete the {stolen}.", kind=stolen.kind, id=stolen.id, name=stolen.name)
+    return [*([deletion] if exists else []), *bar_steps(state, stolen)]
 
 
-def _described(state: CAState, step: Step, plan: Plan) -> str:
+def _described(state: CAState, step: Step, plan: Plan) -> Note:
     seconds = ceil(urgent_window(state, plan.rotation.leaves)) if plan.rotation else None
     reissue = "" if seconds is None else f" Holders get new leaves within {seconds} s."
     if isinstance(step, RotateRoot):
-        return f"Replace the root {state.active_root.id if state.active_root else ''}.{reissue}"
+        active = state.active_root.id if state.active_root else ""
+        return Note(NoteCode.REPLACE_ROOT, f"Replace the root {active}.{reissue}", root=active, seconds=seconds)
     if isinstance(step, DistrustRoot):
         jwts = " Replace the keys of JWT-SVIDs." if state.jwt and state.jwt.settings else ""
         verb = "Replace" if reissue else "Distrust"
-        return f"{verb} the root {step.root_id}, and erase its key.{jwts}{reissue}"
-    return _removal(step.root_id)
+        return Note(
+            NoteCode.DISTRUST_ROOT,
+            f"{verb} the root {step.root_id}, and erase its key.{jwts}{reissue}",
+            root=step.root_id,
+            seconds=seconds,
+            replaces_jwt_keys=bool(jwts),
+        )
+    return removal_step(step.root_id)
 
 
-def _removal(root_id: str) -> str:
-    return f"Remove the root {root_id} from the trust bundle."
+def _new_file(partner: str) -> Note:
+    text = (
+        f"the trust bundle has changed since you last gave -delivered={partner}, so the flag does not count this time; when that "
+        "partner has the present output of `caserver connect ca partner export`, give it again"
+    )
+    return Note(NoteCode.DELIVERY_OUTDATED, text, partner=partner)
 
 
 keep_names(__name__)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
@@ -34,13 +36,18 @@ from caserver.server.state.views.partner_views import reader_warnings, revocatio
 _SHOWN_MAX = 64  # characters of an unknown name
 _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
 _AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
-REPEATED = (
+REPEATED = Note(
+    NoteCode.REVOCATION_CONTINUED,
     "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
-    'again, run the command once more after a run has printed "Revoked"'
+    'again, run the command once more after a run has printed "Revoked"',
 )
-_OPEN = "connections that are open stay open; restart the services that the thief may have called"
-_UNSEEN = (
-    "an older host whose agent does not run, and any other holder that cannot report, may keep the old roots unnoticed"
+_OPEN = Note(
+    NoteCode.CONNECTIONS_STAY_OPEN,
+    "connections that are open stay open; restart the services that the thief may have called",
+)
+_UNSEEN = Note(
+    NoteCode.HOLDERS_UNSEEN,
+    "an older host whose agent does not run, and any other holder that cannot report, may keep the old roots unnoticed",
 )
 _UNAWAITED = {
     Reason.REPLACED: (
@@ -51,9 +58,10 @@ _UNAWAITED = {
     Reason.PORT_CLOSED: "the port in check is closed, so nobody has seen the roots of these programs",
     Reason.OTHER_PROTOCOL: "check cannot speak the protocol of these programs, so nobody has seen their roots",
 }
-_AT_START = (
+_AT_START = Note(
+    NoteCode.ROOTS_READ_AT_START,
     "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
-    "ones until you restart them, unless exec_roots does that"
+    "ones until you restart them, unless exec_roots does that",
 )
 
 
@@ -184,19 +192,32 @@ def root_changes(state: CAState, gone: list[CARoot]) -> list[RotateRoot | Distru
     return found
 
 
-def limits(state: CAState, mode: ACLMode) -> list[str]:
+def limits(state: CAState, mode: ACLMode) -> list[Note]:
     """Say what the latest revocation cannot end."""
     revocation, found = state.revocation, []
     if not mode.enabled or mode.default_allow:
-        found.append("ACLs do not deny by default, so a thief who reaches a server gets new leaves without a token")
+        found.append(
+            Note(
+                NoteCode.ACLS_ALLOW_THIEF,
+                "ACLs do not deny by default, so a thief who reaches a server gets new leaves without a token",
+            )
+        )
     if revocation and revocation.valid_until:
         found.append(
-            f"stolen leaves may work until {format_time(revocation.valid_until)}, because they can lead to a root that "
-            "caserver has not generated; to end them earlier, see `caserver help stolen-host`"
+            Note(
+                NoteCode.STOLEN_LEAVES_STAY_VALID,
+                f"stolen leaves may work until {format_time(revocation.valid_until)}, because they can lead to a root that "
+                "caserver has not generated; to end them earlier, see `caserver help stolen-host`",
+                until=format_time(revocation.valid_until),
+            )
         )
     if revocation and state.jwt and state.jwt.settings and not revocation.compromised:
         found.append(
-            f"JWT-SVIDs that the thief already has stay valid for up to {short_duration(state.jwt.settings.ttl)}"
+            Note(
+                NoteCode.STOLEN_JWTS_STAY_VALID,
+                f"JWT-SVIDs that the thief already has stay valid for up to {short_duration(state.jwt.settings.ttl)}",
+                seconds=state.jwt.settings.ttl,
+            )
         )
     found += key_warnings(state, (root for root in state.roots if revocation and root.id in revocation.root_ids))
     return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
@@ -204,7 +225,7 @@ def limits(state: CAState, mode: ACLMode) -> list[str]:
 
 def blind_spots(
     state: CAState, verdict: Verdict, census: Census, going: Sequence[RootID], *, has_details: bool
-) -> list[str]:
+) -> list[Note]:
     """Say what the holders cannot confirm. ``has_details``: the caller shows the lists of unverified holders itself."""
     evidence = verdict.evidence
     has_unseen = evidence.has_unseen or not evidence.reporting_hosts
@@ -215,13 +236,17 @@ def blind_spots(
     deleted = census.deleted_under(going)
     if barred := sorted(printable(owner.account) for owner in deleted if owner.kind is Kind.LOGIN):
         found.append(
-            "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "
-            f"stop it, or give it another identity: {first_few(barred)}"
+            Note(
+                NoteCode.BARRED_HOLDERS_NOT_AWAITED,
+                "nothing waits for the holders of these barred logins. An honest one may accept the stolen leaves until you "
+                f"stop it, or give it another identity: {first_few(barred)}",
+                logins=barred,
+            )
         )
     return found if has_details else found + _unawaited(verdict)
 
 
-def later_deletions(state: CAState, census: Census) -> list[str]:
+def later_deletions(state: CAState, census: Census) -> list[Note]:
     """Warn of hosts and tokens that got a leaf under the new root before their deletion. The revocation does not end it."""
     if not state.revocation or state.revocation.valid_until:
         return []
@@ -230,32 +255,41 @@ def later_deletions(state: CAState, census: Census) -> list[str]:
     if not (names := sorted(f"-{flags[owner.kind]}={owner.account}" for owner in owners if owner.kind in flags)):
         return []
     return [
-        (
+        Note(
+            NoteCode.LATER_DELETIONS,
             f"hosts or tokens that were deleted after this revocation began keep valid leaves: {len(names)}. If any of them was "
-            f"stolen, end them all with: caserver connect ca revoke {names[0]}"
+            f"stolen, end them all with: caserver connect ca revoke {names[0]}",
+            count=len(names),
+            flags=names,
         )
     ]
 
 
-def _unawaited(verdict: Verdict) -> list[str]:
+def _unawaited(verdict: Verdict) -> list[Note]:
     """Name the holders that nothing waits for, in the words that commands of release 0.4.0 show."""
     evidence = verdict.evidence
     found = []
     for reason, text in _UNAWAITED.items() if verdict.step is RevocationStep.WITHDRAW else ():
-        if holders := [finding for finding in evidence.unverified if finding.reason == reason]:
-            found.append(f"{text}: {_names(holders)}")
-    if evidence.cut_off:
+        if holders := _names([finding for finding in evidence.unverified if finding.reason == reason]):
+            found.append(
+                Note(NoteCode.HOLDERS_UNVERIFIED, f"{text}: {first_few(holders)}", reason=reason.value, holders=holders)
+            )
+    if cut_off := _names(evidence.cut_off):
         found.append(
-            f"these holders were cut off before, and may accept these stolen leaves, too: {_names(evidence.cut_off)}"
+            Note(
+                NoteCode.HOLDERS_CUT_OFF_BEFORE,
+                f"these holders were cut off before, and may accept these stolen leaves, too: {first_few(cut_off)}",
+                holders=cut_off,
+            )
         )
     return found
 
 
-def _names(findings: Sequence[FullFinding]) -> str:
-    return first_few([f"{finding.service} on {finding.holder}" for finding in findings])
+def _names(findings: Sequence[FullFinding]) -> list[str]:
+    return [f"{finding.service} on {finding.holder}" for finding in findings]
 
 
-def other_ways(state: CAState, stolen: Stolen) -> list[str]:
+def other_ways(state: CAState, stolen: Stolen) -> list[Note]:
     """Say how the thief may still get new leaves. ``state`` is that before the request."""
     ending = open_join_tokens(state.acl, [stolen.id]) if stolen.kind == "host" else []
     left = [each for each in open_join_tokens(state.acl, removals_of(state).hosts) if each not in ending]
@@ -263,60 +297,96 @@ def other_ways(state: CAState, stolen: Stolen) -> list[str]:
         login_warnings(state, stolen)
         + _own_ways(state, stolen)
         + [
-            f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
-            f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know"
+            Note(
+                NoteCode.JOIN_TOKEN_STAYS,
+                f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
+                f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know",
+                id=each.id,
+            )
             for each in left
         ]
     )
 
 
-def _own_ways(state: CAState, stolen: Stolen) -> list[str]:
+def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if stolen.kind == "service":
         return [
-            "a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id",
-            (
+            Note(
+                NoteCode.THIEF_MAY_HAVE_CREDENTIALS,
+                "a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id",
+            ),
+            Note(
+                NoteCode.OWN_CSR_NEEDS_NEW_KEY,
                 "a program that sends its own CSR must make a new key; the servers cannot refuse a copied key whose leaf "
-                "came from Vault or an earlier release, or has left a full ledger"
+                "came from Vault or an earlier release, or has left a full ledger",
             ),
         ]
     if stolen.kind == "host":
         found = _group_warnings(same_group(state.acl, stolen.id)) + _lost_names(state.acl.host(stolen.id))
         # A machine can lie about its past, so the operator decides.
         return found + [
-            f"this machine has joined before, and its former key still works; run also: caserver connect ca revoke -host={old}"
+            Note(
+                NoteCode.FORMER_HOST_KEY_WORKS,
+                f"this machine has joined before, and its former key still works; run also: caserver connect ca revoke -host={old}",
+                host=old,
+            )
             for old, new in sorted(successors(state.acl).items())
             if new == stolen.id
         ]
     if token is not None and not token.auth_method:
-        found = ["honest holders of this token get no new leaf; give them another token at once"]
+        found = [
+            Note(
+                NoteCode.HOLDERS_NEED_NEW_TOKEN,
+                "honest holders of this token get no new leaf; give them another token at once",
+                accessor_id=stolen.id,
+            )
+        ]
         if any(
             grant.resource in {"acl", "operator"} and grant.access == WRITE for grant in _grants(state, token.policies)
         ):
             found.append(
-                "with this token, the thief may have made others or changed the CA; see `caserver help stolen-token`"
+                Note(
+                    NoteCode.STOLEN_TOKEN_COULD_MANAGE,
+                    "with this token, the thief may have made others or changed the CA; see `caserver help stolen-token`",
+                    accessor_id=stolen.id,
+                )
             )
         return found
     return []
 
 
-def _lost_names(host: Host | None) -> list[str]:
+def _lost_names(host: Host | None) -> list[Note]:
     if host is None or not host.claims:
         return []
-    flags = (f"-{'ip' if is_address(each.name) else 'dns'}={each.service}={each.name}" for each in host.claims)
-    return [f"the names of the host end, too; give the join token of its replacement: {' '.join(sorted(flags))}"]
+    flags = sorted(f"-{'ip' if is_address(each.name) else 'dns'}={each.service}={each.name}" for each in host.claims)
+    return [
+        Note(
+            NoteCode.HOST_NAMES_END,
+            f"the names of the host end, too; give the join token of its replacement: {' '.join(flags)}",
+            flags=flags,
+        )
+    ]
 
 
-def _group_warnings(group: list[Host]) -> list[str]:
+def _group_warnings(group: list[Host]) -> list[Note]:
     found = [
-        f"the join token {host_title(each)} ends, too, because the thief may have it; create a new one for the group"
+        Note(
+            NoteCode.JOIN_TOKEN_ENDS,
+            f"the join token {host_title(each)} ends, too, because the thief may have it; create a new one for the group",
+            id=each.id,
+        )
         for each in group
         if each.uses
     ]
     if others := len(group) - len(found):
         found.append(
-            f"other hosts with the same join token: {others}. The thief may have joined some of them; "
-            "look for them with `caserver acl host list`, and revoke them, too"
+            Note(
+                NoteCode.HOSTS_SHARE_JOIN_TOKEN,
+                f"other hosts with the same join token: {others}. The thief may have joined some of them; "
+                "look for them with `caserver acl host list`, and revoke them, too",
+                count=others,
+            )
         )
     return found
 

@@ -11,6 +11,8 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.server.acl.gate import Gate
 from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation import revocation_plan as plans
@@ -27,7 +29,7 @@ from caserver.server.operations.revocation import Details, Wait
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import course_of, deliveries, is_held
-from caserver.server.state.stored.model import CAState, Revocation, RootID
+from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
 
 class Look(Struct, frozen=True):
@@ -149,7 +151,7 @@ class Observer:
         course = revocation.course
         details = Details(finishes=True, is_held=course.is_held, settle=course.settle) if course else Details()
         return RevocationReport(
-            stolen=tuple(map(str, revocation.stolen)),
+            stolen=tuple(map(_identity, revocation.stolen)),
             root_ids=root_ids,
             steps=(),
             warnings=tuple(plans.limits(state, self._gate.mode)),
@@ -168,6 +170,10 @@ class Observer:
             warnings.append(OLD_ROOTS)
         pod_seconds = pods.seconds if any(map(state.root, going)) else 0
         return replace(report, warnings=tuple(warnings), pod_seconds=pod_seconds, pod_advice=pods.lines())
+
+
+def _identity(stolen: Stolen) -> Note:
+    return Note(NoteCode.STOLEN, str(stolen), kind=stolen.kind, id=stolen.id, name=stolen.name)
 
 
 def _with_holders(

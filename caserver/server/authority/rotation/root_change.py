@@ -12,6 +12,8 @@ from functools import partial
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.pki.carried_path import in_one_path
 from caserver.pki.certificates import describe, load_certificate
 from caserver.pki.chain import (
@@ -75,7 +77,7 @@ def _link_bytes(state: CAState, root_key: KeyType) -> int:
 
 def left_behind_warning(
     state: CAState, wanted: CAConfiguration, inspection: Inspection, way: Bridge, now: int
-) -> tuple[str, ...]:
+) -> tuple[Note, ...]:
     """Foresee ``unreachable_warning`` for a plan. With ML-DSA, a chain can be full after three rotations."""
     if not way.signer or not state.has_mldsa_root:
         return ()
@@ -88,15 +90,17 @@ def left_behind_warning(
     return unreachable_warning(state, beyond_reach(way.signer, carried, known, others))
 
 
-def unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[str, ...]:
+def unreachable_warning(state: CAState, unreachable: tuple[str, ...]) -> tuple[Note, ...]:
     """Return the warning about listed roots (PEM) for which the chain of new leaves has no room."""
-    ids = ", ".join(root.id for root in state.roots if root.pem in unreachable)
+    ids = [root.id for root in state.roots if root.pem in unreachable]
     if not ids:
         return ()
     size = f" with {CROSS_SIGNED_BYTES_MAX} bytes," if state.has_mldsa_root else ""
-    warning = (
-        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates{size} and none for these roots: {ids}; "
-        "proxies that trust only these roots reject new leaves until they have fetched the new root"
+    warning = Note(
+        NoteCode.ROOTS_OUT_OF_REACH,
+        f"new leaves carry one path of at most {CROSS_SIGNED_MAX} cross-signed certificates{size} and none for these roots: "
+        f"{', '.join(ids)}; proxies that trust only these roots reject new leaves until they have fetched the new root",
+        roots=list(ids),
     )
     return (warning,)
 

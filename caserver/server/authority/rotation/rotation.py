@@ -21,6 +21,8 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note, distinct
 from caserver.errors import (
     CaserverError,
     CommitFailed,
@@ -161,7 +163,7 @@ class Rotation:
             force=intent.force or bool(intent.distrusts),
         )
         warnings = (*planned.plan.warnings, *await self._tasks.at_provider(trial))
-        return replace(planned.plan, warnings=tuple(dict.fromkeys(warnings)))
+        return replace(planned.plan, warnings=distinct(warnings))
 
     async def _change(
         self, propose: Submit, state: CAState, request: AnyChange, request_id: str, tried: Tried | None = None
@@ -233,14 +235,17 @@ class Rotation:
                 like = replace(stored, effective=wanted.effective, force_without_cross_signing=without)
             if active is None or intent.at_least is not Effect.NOTHING or not same_meaning(like, wanted):
                 raise
+            warning = Note(NoteCode.CONFIGURATION_HAS_FAULTS, exc.detail, reason=exc.detail)
             inspection = Inspection(
-                root_id=active.id, root_pem=active.pem, warnings=(exc.detail,), chain=lineage(active).given
+                root_id=active.id, root_pem=active.pem, warnings=(warning,), chain=lineage(active).given
             )
         require_level_for(state, self._log.leadership, wanted, inspection.chain, inspection.root_pem or "")
         if state.chosen_domain and inspection.root_id and state.root(inspection.root_id) is None:
-            shared = (
+            shared = Note(
+                NoteCode.TRUST_DOMAIN_MUST_BE_UNIQUE,
                 f"no other cluster below this root may have the trust domain {state.chosen_domain}: "
-                "services would accept its leaves as yours"
+                "services would accept its leaves as yours",
+                trust_domain=state.chosen_domain,
             )
             inspection = replace(inspection, warnings=(*inspection.warnings, shared))
         now, leaves = epoch_seconds(self._clock), self._reissued(state)
@@ -304,7 +309,7 @@ class Rotation:
         if change is None or change.request_id != request_id:
             raise CommitUnknown(f"{_UNKNOWN}: another leader has taken over the change")
         index, warnings = await self._complete(change)
-        return self._done(replace(plan, warnings=tuple(dict.fromkeys((*plan.warnings, *warnings)))), index)
+        return self._done(replace(plan, warnings=distinct((*plan.warnings, *warnings))), index)
 
     def _sealed(self, planned: PlannedChange) -> StoredConfiguration:
         """Return the stored form of the planned configuration. A mere renewal keeps the bytes, and so the ModifyIndex."""
@@ -337,7 +342,7 @@ class Rotation:
         # The index of a later change would let the caller overwrite that change without having read it.
         return replace(plan, modify_index=min(plan.modify_index, record.index))
 
-    async def _complete(self, change: Change) -> tuple[Index, tuple[str, ...]]:
+    async def _complete(self, change: Change) -> tuple[Index, tuple[Note, ...]]:
         """Prepare an announced change and put it in force, or abort it; return the index and warnings."""
         try:
             prepared = await self._tasks.at_provider(self._preparation.prepare(self._log.state, change))

@@ -18,6 +18,8 @@ from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.key_types import PrivateKey
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import cross_sign, describe, make_root, make_root_csr, root_common_name
@@ -229,7 +231,14 @@ def _sign_leaf(issuer: LeafSigner, order: SigningOrder) -> SignedLeaf | Caserver
         return ProviderRefused("the public key of the CSR is not supported; create a new P-256 key")
 
 
-def _weak_key_warnings(key_type: str, bits: int) -> tuple[str, ...]:
+def _weak_key_warnings(key_type: str, bits: int) -> tuple[Note, ...]:
     if key_type == "ec" and bits == _P224_BITS:
-        return ("many TLS clients reject P-224 keys; use P-256",)
+        return (
+            Note(
+                NoteCode.KEY_TYPE_UNCOMMON,
+                "many TLS clients reject P-224 keys; use P-256",
+                key_type=key_type,
+                bits=bits,
+            ),
+        )
     return ()

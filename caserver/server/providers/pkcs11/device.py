@@ -11,6 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from caserver.common.key_types import PrivateKey
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import ClassicalPublicKey
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
@@ -72,7 +74,7 @@ class Device:
         The key is stored like a real one: a full token makes keys for a session all the same, and they do not replicate.
         Its label is always the same, so the next trial removes the key of a server that was killed.
         """
-        label, warnings = trial_label(cluster_id), list[str]()
+        label, warnings = trial_label(cluster_id), list[Note]()
         try:
             await self._run([Destroy(label)])
         except ProviderUnavailable:
@@ -86,7 +88,14 @@ class Device:
             try:
                 await self._run([Destroy(label)])
             except ProviderUnavailable as exc:
-                warnings.append(f"the key {label} of this dry run is still in the token; destroy it: {exc.detail}")
+                warnings.append(
+                    Note(
+                        NoteCode.TRIAL_KEY_STAYS,
+                        f"the key {label} of this dry run is still in the token; destroy it: {exc.detail}",
+                        label=label,
+                        reason=exc.detail,
+                    )
+                )
 
     async def check(self, label: str, public_key: bytes) -> None:
         """Test a key with a signature; without a label, only log in."""
@@ -106,8 +115,11 @@ class Device:
         raise ProviderUnavailable(f"{self.server}: {problem}" if self.server else problem)
 
 
-def _export_warnings(key: FoundKey) -> tuple[str, ...]:
-    problem = "the token allows the export of new keys although caserver forbids it, so its PIN is enough to steal them"
+def _export_warnings(key: FoundKey) -> tuple[Note, ...]:
+    problem = Note(
+        NoteCode.NEW_KEYS_EXPORTABLE,
+        "the token allows the export of new keys although caserver forbids it, so its PIN is enough to steal them",
+    )
     return (problem,) if key.may_leave else ()
 
 
@@ -123,7 +135,7 @@ class DeviceKey:
         public = cast("ClassicalPublicKey", load_der_public_key(public_key))
         self._stand_in = _RSAKey(public) if isinstance(public, rsa.RSAPublicKey) else _ECKey(public)
         self.key = cast("PrivateKey", self._stand_in)
-        self.warnings: tuple[str, ...] = ()  # about a key that was just made
+        self.warnings: tuple[Note, ...] = ()  # about a key that was just made
 
     async def use(self, function: Callable[[], T]) -> T:
         """Return the result of a pure function that signs with ``key``."""

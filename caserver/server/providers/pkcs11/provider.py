@@ -13,6 +13,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec.structs import replace
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note, distinct
 from caserver.common.text.fields import Fault
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki.given_chain import read_chain
@@ -31,7 +33,7 @@ class DeviceProvider(BuiltinProvider):
     def __init__(self, device: Device, configuration: CAConfiguration, **others: Any) -> None:
         super().__init__(configuration, **others)
         self._device = device
-        self._warnings: tuple[str, ...] = ()
+        self._warnings: tuple[Note, ...] = ()
 
     async def inspect(self) -> Inspection:
         """Check the device, and the operator's key and root if the configuration names them."""
@@ -47,7 +49,7 @@ class DeviceProvider(BuiltinProvider):
     async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
         """Return the root, with the warnings about a new key."""
         prepared = await super().prepare(now=now, epoch=epoch)
-        return replace(prepared, warnings=tuple(dict.fromkeys((*prepared.warnings, *self._warnings))))
+        return replace(prepared, warnings=distinct((*prepared.warnings, *self._warnings)))
 
     async def _given_key(self) -> OpenKey | None:
         name = self._configuration.key_name
@@ -64,7 +66,13 @@ class DeviceProvider(BuiltinProvider):
         if problem := public_key_fault(load_der_public_key(fitting[0].public_key)):
             raise _refusal(name.label, f"is refused: {problem}", "use a key of P-256 or RSA-2048 or better")
         if fitting[0].may_leave:
-            self._warnings = (f"the token allows the export of the key {name.label}, so its PIN is enough to steal it",)
+            self._warnings = (
+                Note(
+                    NoteCode.KEY_EXPORTABLE,
+                    f"the token allows the export of the key {name.label}, so its PIN is enough to steal it",
+                    label=name.label,
+                ),
+            )
         return self._device.key(name.label, fitting[0].public_key)
 
     async def _new_key(self, key_type: str, bits: int) -> OpenKey:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, short_duration
 from caserver.server.providers.vault.permissions import Permission
 from caserver.server.providers.vault.pki_engine import DEFAULT_MAX_TTL, Mount, PKIEngine, Presence
@@ -24,7 +26,7 @@ async def path_faults(key: str, engine: PKIEngine, mount: Mount, *, beside: PKIE
     return [Fault(key, mount.problem, _OTHER_PATH)]
 
 
-async def check_lifetime(engine: PKIEngine, mount: Mount, root_ttl: int) -> tuple[list[Fault], tuple[str, ...]]:
+async def check_lifetime(engine: PKIEngine, mount: Mount, root_ttl: int) -> tuple[list[Fault], tuple[Note, ...]]:
     """Return faults and warnings for an empty engine in which Vault would shorten the new root, and still report success.
 
     A limit above Vault's default is an operator's choice, so it causes only a warning. No limit applies to intermediates
@@ -38,7 +40,7 @@ async def check_lifetime(engine: PKIEngine, mount: Mount, root_ttl: int) -> tupl
     namespace = f"-namespace={engine.namespace} " if engine.namespace else ""
     problem = f"{engine.path} {cause}, so a new root ends then, although RootCertTTL is {wanted}"
     if limit > DEFAULT_MAX_TTL:
-        return [], (problem,)
+        return [], (Note(NoteCode.VAULT_SHORTENS_ROOT, problem, path=engine.path, seconds=limit),)
     remedy = f"run `vault secrets tune {namespace}-max-lease-ttl={wanted} {engine.path}`, or set a shorter RootCertTTL"
     return [Fault("RootPKIPath", problem, remedy)], ()
 

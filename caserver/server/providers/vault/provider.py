@@ -27,6 +27,8 @@ from functools import cached_property
 from msgspec import Struct
 
 from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import (
@@ -82,7 +84,7 @@ class _Survey(Struct, frozen=True):
     root: Mount
     intermediate: Mount
     chain: GivenChain | None
-    warnings: tuple[str, ...]
+    warnings: tuple[Note, ...]
 
 
 class VaultProvider:
@@ -283,11 +285,15 @@ class VaultProvider:
         if root.full_path == intermediate.full_path or (ignores_namespaces and root.path == intermediate.path):
             # Cleaning up an intermediate there would delete the key of the root.
             faults.append(Fault("IntermediatePKIPath", "is the same engine as RootPKIPath", "set another path"))
-        warnings: tuple[str, ...] = ()
+        warnings: tuple[Note, ...] = ()
         chain, root_faults = await self._default() if root_mount.is_pki else (None, [])
         if self._issuers is not None:  # a root in use stays; check_health reports changes
             held = self._issuers.chain
-            warnings = tuple(f"the intermediate in use stays: {each}" for each in root_faults if held.intermediates)
+            warnings = tuple(
+                Note(NoteCode.VAULT_INTERMEDIATE_STAYS, f"the intermediate in use stays: {each}", reason=str(each))
+                for each in root_faults
+                if held.intermediates
+            )
             root_faults = []
             is_successor = chain and held.intermediates and describe(chain.root).id == describe(held.root).id
             chain = chain if is_successor else held
@@ -333,7 +339,7 @@ class VaultProvider:
             ),
         ]
 
-    def _expiry_warnings(self, chain: GivenChain, mount: Mount, now: datetime) -> tuple[str, ...]:
+    def _expiry_warnings(self, chain: GivenChain, mount: Mount, now: datetime) -> tuple[Note, ...]:
         where = _shown(self._root_engine)
         return expiry_warnings(chain, mount, where=where, effective=self._configuration.effective, now=now)
 

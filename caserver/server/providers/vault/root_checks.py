@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, format_go_duration, short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
@@ -45,7 +47,7 @@ async def default_chain(
 
 def expiry_warnings(
     chain: GivenChain, mount: Mount, *, where: str, effective: Effective, now: datetime
-) -> tuple[str, ...]:
+) -> tuple[Note, ...]:
     """Warn if the root expires before an intermediate with the configured validity; name a mount that has shortened it."""
     signer = describe(chain.signer)
     if signer.not_after - now.timestamp() >= effective.intermediate_ttl:
@@ -61,4 +63,4 @@ def expiry_warnings(
             f". Its lifetime equals the max_lease_ttl of the engine, {short_duration(limit)}: for a longer root, set "
             "RootPKIPath to a free path, or to an engine with a longer limit"
         )
-    return (warning,)
+    return (Note(NoteCode.VAULT_ISSUER_ENDS_SOON, warning, until=format_time(signer.not_after)),)

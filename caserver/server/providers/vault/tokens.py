@@ -15,6 +15,8 @@ from math import inf
 import structlog
 
 from caserver.common.environment import Clock
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
@@ -58,7 +60,7 @@ async def require_accepted(session: VaultSession) -> None:
         )
 
 
-def change_warnings(session: VaultSession, now: datetime) -> tuple[str, ...]:
+def change_warnings(session: VaultSession, now: datetime) -> tuple[Note, ...]:
     """Return a warning for each reason why the token will not last."""
     causes = _limits(session)
     lease = session.lease
@@ -67,7 +69,7 @@ def change_warnings(session: VaultSession, now: datetime) -> tuple[str, ...]:
             causes.append(f"cannot be renewed; no leaf can be signed after {format_time(now.timestamp() + lease.ttl)}")
         elif session.facts.lacks_period and not session.facts.explicit_max_ttl:
             causes.append("has no period, so it ends at the max_lease_ttl of Vault, by default after 32 days")
-    return tuple(_limit_text(session, cause) for cause in causes)
+    return tuple(Note(NoteCode.VAULT_TOKEN_ENDS, _limit_text(session, cause), reason=cause) for cause in causes)
 
 
 def _limits(session: VaultSession) -> list[str]:

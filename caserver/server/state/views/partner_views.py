@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
 from caserver.pki import ca_list
@@ -21,9 +23,10 @@ from caserver.server.state.stored.model import CAState
 REFRESH_HINT = 60  # seconds after which other programs should fetch the bundle again
 CONFIRMED_WITHIN = 20  # seconds in which a caserver fetches a change, and this cluster its confirmation
 POLLED_WITHIN = REFRESH_HINT + 15  # seconds in which such a program has a change, and has passed it on
-READERS = (
+READERS = Note(
+    NoteCode.BUNDLE_HAS_READERS,
     f"other programs fetch our SPIFFE bundle, as at a bundle_endpoint. They confirm nothing, so they get {POLLED_WITHIN} s for "
-    f"the new root, and accept leaves under the old one for up to {REFRESH_HINT} s after its withdrawal"
+    f"the new root, and accept leaves under the old one for up to {REFRESH_HINT} s after its withdrawal",
 )
 NO_BUNDLE_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
 _P224 = ("ec", 224)
@@ -47,16 +50,25 @@ def omitted_roots(state: CAState) -> list[str]:
     return [each.id for each in state.roots if (each.key_type, each.key_bits) == _P224]
 
 
-def bundle_problem(state: CAState, partners: Iterable[Partner]) -> str:
+def bundle_problem(state: CAState, partners: Iterable[Partner]) -> Note:
     """Return why some of these partners cannot get all roots of this cluster; empty if they can."""
     refusal = bundle_refusal(state)
     # Another caserver gets whole certificates, so it also gets a P-224 root.
-    names = first_few([each.trust_domain for each in partners if refusal or each.remote is None])
+    names = [each.trust_domain for each in partners if refusal or each.remote is None]
     if names and refusal:
-        return f"{names} cannot learn of new or withdrawn roots: {refusal}"
+        return Note(
+            NoteCode.PARTNERS_GET_NO_BUNDLE,
+            f"{first_few(names)} cannot learn of new or withdrawn roots: {refusal}",
+            partners=names,
+        )
     if names and (omitted := omitted_roots(state)):
-        return f"{names} may reject our leaves: {omission(omitted)}"
-    return ""
+        return Note(
+            NoteCode.BUNDLE_OMITS_ROOTS,
+            f"{first_few(names)} may reject our leaves: {omission(omitted)}",
+            partners=names,
+            roots=omitted,
+        )
+    return NO_NOTE
 
 
 def confirmed_by(partner: Partner) -> Confirmed | None:
@@ -111,57 +123,72 @@ def may_poll(partner: Partner) -> bool:
     return partner.endpoint.profile.startswith("https") or (confirmed is not None and not confirmed.authorities)
 
 
-def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[str]:
+def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[Note]:
     """Say what a new root means for partners."""
     if not is_cross_signed and (names := _names(each for each in partners_of(state) if may_trust(each))):
-        yield f"services of the partners {names} reject the new leaves until they have the new root; {_CHECK}"
-    elif names := first_few(lacking_root(state)):
-        yield f"the partners {names} have not even confirmed the present root; {_CHECK}"
-    yield from unconfirmed_rotation(state)
-
-
-def unconfirmed_rotation(state: CAState) -> Iterator[str]:
-    """Warn of partners that confirm no new root. A revocation has a warning of its own about them."""
+        yield Note(
+            NoteCode.PARTNERS_REJECT_NEW_LEAVES,
+            f"services of the partners {first_few(names)} reject the new leaves until they have the new root; {_CHECK}",
+            partners=names,
+        )
+    elif names := lacking_root(state):
+        yield Note(
+            NoteCode.PARTNERS_LACK_PRESENT_ROOT,
+            f"the partners {first_few(names)} have not even confirmed the present root; {_CHECK}",
+            partners=names,
+        )
     if names := _names(each for each in partners_of(state) if each.remote is None):
-        yield (
-            f"the partners {names} confirm nothing. Unless they fetch our bundle by themselves, give them the new one "
-            "while leaves are cross-signed: caserver connect ca partner export"
+        yield Note(
+            NoteCode.PARTNERS_MAY_MISS_ROTATION,
+            f"the partners {first_few(names)} confirm nothing. Unless they fetch our bundle by themselves, give them the new one "
+            "while leaves are cross-signed: caserver connect ca partner export",
+            partners=names,
         )
 
 
-def withdrawal_warnings(state: CAState) -> Iterator[str]:
+def withdrawal_warnings(state: CAState) -> Iterator[Note]:
     """Say what partners may not have seen when a root leaves."""
-    if names := first_few(lacking_root(state)):
-        yield (
-            f"the partners {names} have not confirmed the active root. Until they fetch our bundle, their services "
-            f"reject all our leaves without the old root, and accept those under it; {_CHECK}"
+    if names := lacking_root(state):
+        yield Note(
+            NoteCode.PARTNERS_NEED_OLD_ROOT,
+            f"the partners {first_few(names)} have not confirmed the active root. Until they fetch our bundle, their services "
+            f"reject all our leaves without the old root, and accept those under it; {_CHECK}",
+            partners=names,
         )
     yield from _unconfirmed_withdrawal(state)
     if names := _names(each for each in partners_of(state) if confirmed_by(each)):
-        yield f"the partners {names} drop the old root within a minute after the withdrawal, if they reach us; {_CHECK}"
-
-
-def _unconfirmed_withdrawal(state: CAState) -> Iterator[str]:
-    if names := _names(each for each in partners_of(state) if each.remote is None):
-        yield (
-            f"the partners {names} confirm nothing. With only our former bundle, they accept leaves under the old root, "
-            f"and reject all others. Programs fetch it every {REFRESH_HINT} s. If one has a file, give it a new one now, "
-            "and again at the end: caserver connect ca partner export"
+        yield Note(
+            NoteCode.PARTNERS_DROP_ROOT,
+            f"the partners {first_few(names)} drop the old root within a minute after the withdrawal, if they reach us; {_CHECK}",
+            partners=names,
         )
 
 
-def reader_warnings(state: CAState) -> list[str]:
+def _unconfirmed_withdrawal(state: CAState) -> Iterator[Note]:
+    if names := _names(each for each in partners_of(state) if each.remote is None):
+        yield Note(
+            NoteCode.PARTNERS_MAY_MISS_WITHDRAWAL,
+            f"the partners {first_few(names)} confirm nothing. With only our former bundle, they accept leaves under the old root, "
+            f"and reject all others. Programs fetch it every {REFRESH_HINT} s. If one has a file, give it a new one now, "
+            "and again at the end: caserver connect ca partner export",
+            partners=names,
+        )
+
+
+def reader_warnings(state: CAState) -> list[Note]:
     """Warn of the programs that fetch our bundle, unless the warning about partners that confirm nothing covers them."""
     return [] if any(partner.remote is None and may_poll(partner) for partner in partners_of(state)) else [READERS]
 
 
-def revocation_warnings(state: CAState) -> Iterator[str]:
+def revocation_warnings(state: CAState) -> Iterator[Note]:
     """Say what a revocation cannot see at partners. Those that it waits for are listed as holders."""
     yield from _unconfirmed_withdrawal(state)
     if names := _names(each for each in partners_of(state) if confirmed_by(each)):
-        yield (
-            f"the servers of the partners {names} confirm the withdrawal, but their hosts do not; such a host accepts the "
-            "stolen leaves until it has loaded our new bundle, usually within seconds"
+        yield Note(
+            NoteCode.PARTNERS_CONFIRM,
+            f"the servers of the partners {first_few(names)} confirm the withdrawal, but their hosts do not; such a host accepts the "
+            "stolen leaves until it has loaded our new bundle, usually within seconds",
+            partners=names,
         )
 
 
@@ -170,5 +197,5 @@ def may_trust(partner: Partner) -> bool:
     return partner.remote is None or partner.remote.confirmed is not None
 
 
-def _names(partners: Iterable[Partner]) -> str:
-    return first_few([each.trust_domain for each in partners])
+def _names(partners: Iterable[Partner]) -> list[str]:
+    return [each.trust_domain for each in partners]

@@ -7,6 +7,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
@@ -28,13 +30,15 @@ from caserver.server.state.views.partner_views import bundle_problem
 Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
 
-_ON_HOLD = (
+_ON_HOLD = Note(
+    NoteCode.REVOCATION_PUT_ON_HOLD,
     "the restore puts the unfinished revocation on hold, and services still accept the stolen leaves; "
-    "afterwards, run: caserver connect ca revoke -continue"
+    "afterwards, run: caserver connect ca revoke -continue",
 )
-UNKNOWN_PAST = (
+UNKNOWN_PAST = Note(
+    NoteCode.LATER_REMOVALS_UNKNOWN,
     "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "
-    "and delete tokens, hosts, partners and used join tokens again; restart pods that have leaves of a signer (`caserver help restore`)"
+    "and delete tokens, hosts, partners and used join tokens again; restart pods that have leaves of a signer (`caserver help restore`)",
 )
 
 
@@ -51,7 +55,7 @@ class RestoreReport(Struct, frozen=True):
     """All effects of a restore."""
 
     changes: tuple[Difference, ...]
-    warnings: tuple[str, ...]
+    warnings: tuple[Note, ...]
 
 
 class _Item(Struct, frozen=True):
@@ -116,17 +120,25 @@ def _service_items(state: CAState) -> Iterator[tuple[tuple[str, str], _Item]]:
         )
 
 
-def _other_ca(before: CAState, after: CAState) -> Iterator[str]:
+def _other_ca(before: CAState, after: CAState) -> Iterator[Note]:
     if before.trust_domain not in {None, after.trust_domain}:
-        yield f"the trust domain changes from {before.trust_domain} to {after.trust_domain}"
+        yield Note(
+            NoteCode.TRUST_DOMAIN_CHANGES,
+            f"the trust domain changes from {before.trust_domain} to {after.trust_domain}",
+            former=before.trust_domain,
+            new=after.trust_domain,
+        )
     elif before.cluster_id not in {None, after.cluster_id}:
-        yield (
+        yield Note(
+            NoteCode.CLUSTER_ID_CHANGES,
             f"the snapshot is of another CA with the same trust domain {after.trust_domain}: the cluster ID changes from "
-            f"{before.cluster_id} to {after.cluster_id}, and agents of the replaced CA refuse these servers"
+            f"{before.cluster_id} to {after.cluster_id}, and agents of the replaced CA refuse these servers",
+            former=before.cluster_id,
+            new=after.cluster_id,
         )
 
 
-def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
+def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[Note]:
     if not after.grants:
         return
     saved, result = grants_of(snapshot).services, after.grants.services
@@ -134,35 +146,62 @@ def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Itera
     services = (f"service {name}" for name, grant in present.items() if grant != saved.get(name))
     hosts = (each for each in after.acl.hosts.values() if each.claims != (snapshot.acl.host(each.id) or each).claims)
     if kept := sorted([*services, *(f"host {host_title(each)}" for each in hosts)]):
-        yield f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}"
+        yield Note(
+            NoteCode.GRANTS_KEPT,
+            f"the cluster keeps its present grants, so these differ from the snapshot: {first_few(kept)}",
+            owners=kept,
+        )
     if back := sorted({*result} - {*present}):
-        yield f"the grants of these services return: {first_few(back)}; delete those again that you had deleted on purpose"
+        yield Note(
+            NoteCode.GRANTS_RETURN,
+            f"the grants of these services return: {first_few(back)}; delete those again that you had deleted on purpose",
+            services=back,
+        )
     taken = (
         each for name in {*saved} - {*present} for each in {*saved[name].claims} - {*result.get(name, NO_GRANT).claims}
     )
     if names := sorted(f"{each.service}={each.name}" for each in taken):
-        yield f"these names do not return, because another service or host has or had them: {first_few(names)}"
+        yield Note(
+            NoteCode.NAMES_STAY_AWAY,
+            f"these names do not return, because another service or host has or had them: {first_few(names)}",
+            names=names,
+        )
     if omitted_claims(after):
-        yield "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them"
+        yield Note(
+            NoteCode.GRANTED_NAMES_FORBIDDEN,
+            "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them",
+        )
 
 
-def _algorithm_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
+def _algorithm_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[Note]:
     """Warn if the algorithms change. A restore has no trial, because it must work while the mesh is down."""
     old, saved, new = map(Algorithms.of, (before, snapshot, after))
     yield from filter(None, [untried_algorithms(before, after)])
     if old.root and not new.root:
-        yield f"a classical root replaces the {old.root} root, so no certificate is post-quantum any longer"
+        yield Note(
+            NoteCode.CLASSICAL_ROOT_RETURNS,
+            f"a classical root replaces the {old.root} root, so no certificate is post-quantum any longer",
+            former=old.root,
+        )
     elif lost := sorted(
         each or "(all without a key type of their own)"
         for each in {"", *old.own, *new.own}
         if old.leaf(each) and not new.leaf(each)
     ):
-        yield f"the leaves of these services get classical keys again: {first_few(lost)}"
+        yield Note(
+            NoteCode.CLASSICAL_LEAF_KEYS_RETURN,
+            f"the leaves of these services get classical keys again: {first_few(lost)}",
+            services=lost,
+        )
     if kept := sorted(each for each in {*saved.own, *new.own} if saved.own.get(each) != new.own.get(each)):
-        yield f"the cluster keeps the present key types of services, so these differ from the snapshot: {first_few(kept)}"
+        yield Note(
+            NoteCode.KEY_TYPES_KEPT,
+            f"the cluster keeps the present key types of services, so these differ from the snapshot: {first_few(kept)}",
+            services=kept,
+        )
 
 
-def untried_algorithms(before: CAState, after: CAState) -> str:
+def untried_algorithms(before: CAState, after: CAState) -> Note:
     """Say which ML-DSA a restore brings to the mesh; empty if it brings none."""
     old, new = Algorithms.of(before), Algorithms.of(after)
     arriving = [f"an {new.root} root"] if new.root not in {"", old.root} else []
@@ -170,84 +209,124 @@ def untried_algorithms(before: CAState, after: CAState) -> str:
         arriving = ["a former ML-DSA root"]
     arriving += (f"{each} leaves" for each in sorted(new.new_leaves(old)))
     if not arriving:
-        return ""
-    return (
+        return NO_NOTE
+    return Note(
+        NoteCode.MLDSA_WITHOUT_TRIAL,
         f"the mesh gets {' and '.join(arriving)} without a trial, so programs and servers that lack ML-DSA may fail. "
-        f"{KNOWN_VERSIONS}; `caserver doctor` names such servers"
+        f"{KNOWN_VERSIONS}; `caserver doctor` names such servers",
+        root=new.root,
+        leaves=sorted(new.new_leaves(old)),
     )
 
 
-def _device_warnings(before: CAState, after: CAState) -> Iterator[str]:
+def _device_warnings(before: CAState, after: CAState) -> Iterator[Note]:
     present, restored, active = keys_in_use(before), keys_in_use(after), after.active_root
     if active is not None and active.key_name and active.key_name.label not in present:
-        yield f"no backup holds the key {active.key_name.label}: the CA signs only if the device of the servers has it"
+        yield Note(
+            NoteCode.DEVICE_MUST_HAVE_KEY,
+            f"no backup holds the key {active.key_name.label}: the CA signs only if the device of the servers has it",
+            label=active.key_name.label,
+        )
     if left := sorted(label for label, name in present.items() if name.made and label not in restored):
-        yield f"these keys stay in the device for later backups, and caserver no longer destroys them: {first_few(left)}"
+        yield Note(
+            NoteCode.DEVICE_KEYS_ABANDONED,
+            f"these keys stay in the device for later backups, and caserver no longer destroys them: {first_few(left)}",
+            labels=left,
+        )
 
 
-def _bundle_warnings(snapshot: CAState, after: CAState) -> Iterator[str]:
+def _bundle_warnings(snapshot: CAState, after: CAState) -> Iterator[Note]:
     saved = {each.trust_domain: (each.added_at, each.services) for each in partners_of(snapshot)}
     if kept := [
         each.trust_domain
         for each in partners_of(after)
         if saved.get(each.trust_domain) != (each.added_at, each.services)
     ]:
-        yield f"the cluster keeps its present partners, so these differ from the snapshot: {first_few(kept)}"
+        yield Note(
+            NoteCode.PARTNERS_KEPT,
+            f"the cluster keeps its present partners, so these differ from the snapshot: {first_few(kept)}",
+            partners=kept,
+        )
     yield from filter(None, [bundle_problem(after, partners_of(after))])
     if after.jwt and after.jwt.settings and not after.jwt.keys:
-        yield "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys"
+        yield Note(
+            NoteCode.JWT_KEYS_NOT_RESTORED,
+            "no backup brings back the keys of JWT-SVIDs, so earlier tokens end, and verifiers must fetch the new keys",
+        )
 
 
-def _memory_warnings(before: CAState, snapshot: CAState, *, is_own: bool) -> Iterator[str]:
+def _memory_warnings(before: CAState, snapshot: CAState, *, is_own: bool) -> Iterator[Note]:
     """Warn if the cluster cannot know all removals since the snapshot, so that removed objects may return."""
     knows_later_removals = is_own and before.cluster_id == snapshot.cluster_id and before.index >= snapshot.index
     if not knows_later_removals:
         yield UNKNOWN_PAST
     elif snapshot.level < REMOVALS_LEVEL:
-        yield (
+        yield Note(
+            NoteCode.EARLY_REMOVALS_UNKNOWN,
             "withdrawn roots, deleted hosts and used join tokens can return: the cluster remembers only those "
-            "from after `caserver operator upgrade finish`"
+            "from after `caserver operator upgrade finish`",
         )
 
 
-def _kept_roots_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[str]:
+def _kept_roots_warnings(before: CAState, snapshot: CAState, after: CAState) -> Iterator[Note]:
     """Give the reason if the restore does not take the roots of the snapshot."""
     if before.level >= REMOVALS_LEVEL and predates_removal(snapshot, before):
         saved, restored = (each.configuration and each.configuration.stored for each in (snapshot, after))
         kept = "roots" if saved == restored else "roots and CA configuration"
-        yield f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}"
+        yield Note(
+            NoteCode.ROOTS_KEPT_AFTER_WITHDRAWAL,
+            f"a root was distrusted or withdrawn after the snapshot, so the cluster keeps its present {kept}",
+            keeps_configuration=saved != restored,
+        )
     elif predates_intermediate(snapshot, before):
-        yield "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration"
+        yield Note(
+            NoteCode.ROOTS_KEPT_AFTER_RENEWAL,
+            "the intermediate was renewed after the snapshot, so the cluster keeps its present roots and CA configuration",
+        )
     elif predates_destruction(snapshot, before):
-        yield "the key of the snapshot's root is destroyed, so the cluster keeps its present roots and CA configuration"
+        yield Note(
+            NoteCode.ROOTS_KEPT_AFTER_DESTRUCTION,
+            "the key of the snapshot's root is destroyed, so the cluster keeps its present roots and CA configuration",
+        )
 
 
-def _lost_key_warnings(before: CAState, after: CAState) -> Iterator[str]:
+def _lost_key_warnings(before: CAState, after: CAState) -> Iterator[Note]:
     """Warn of each key below an external root that the restore erases. A new signature may take weeks."""
     for root in before.roots:
         is_external = root.own and bool(root.below)
         if is_external and root.custody.top_key is Keeper.STATE and after.root(root.id) is None:
-            yield f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first"
+            yield Note(
+                NoteCode.INTERMEDIATE_KEY_LOST,
+                f"the key below the external root {root.id} is lost, so its owner must sign again; save a backup first",
+                root=root.id,
+            )
 
 
-def _bar_warnings(before: CAState, after: CAState) -> Iterator[str]:
+def _bar_warnings(before: CAState, after: CAState) -> Iterator[Note]:
     back = barred_in(bars_of(after)) - barred_in(bars_of(before))
     if names := sorted(bar_title(after, each) for each in back):
-        yield f"the snapshot bars these machines or subjects: {first_few(names)}; `caserver readmit` ends a bar"
+        yield Note(
+            NoteCode.BARS_RETURN,
+            f"the snapshot bars these machines or subjects: {first_few(names)}; `caserver readmit` ends a bar",
+            names=names,
+        )
 
 
-def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[str]:
+def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[Note]:
     """Warn if running services depend on a root or host that the restore removes."""
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
-        yield "proxies may reject leaves under a root that vanishes, until their services have new ones; pods need a restart for that"
+        yield Note(
+            NoteCode.ROOT_VANISHES,
+            "proxies may reject leaves under a root that vanishes, until their services have new ones; pods need a restart for that",
+        )
     if "host" in vanishing:
-        yield "a host that vanishes gets no new leaf until it joins with a new join token"
+        yield Note(NoteCode.HOST_VANISHES, "a host that vanishes gets no new leaf until it joins with a new join token")
 
 
 def _warnings(
     before: CAState, snapshot: CAState, after: CAState, changes: tuple[Difference, ...], *, is_own: bool
-) -> Iterator[str]:
+) -> Iterator[Note]:
     yield from _other_ca(before, after)
     yield from _memory_warnings(before, snapshot, is_own=is_own)
     yield from _kept_roots_warnings(before, snapshot, after)

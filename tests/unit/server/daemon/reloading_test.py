@@ -9,6 +9,8 @@ from msgspec import structs
 from structlog.testing import capture_logs
 
 from caserver.common.environment import InlineWorkers, SystemClock
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ReloadFailed
 from caserver.server.api.documents.agent import KeptSetting, Reloaded
@@ -50,7 +52,10 @@ async def test_a_reload_names_settings_that_need_a_restart() -> None:
         found = await held.reload()
 
     named = ("node_name", "datacenter", "client_addr, addresses or unix_sockets", "ports")
-    assert found == Reloaded(("log_level",), tuple(KeptSetting(name, "restart the agent to use it") for name in named))
+    assert found == Reloaded(
+        ("log_level",),
+        tuple(KeptSetting.of(name, Note(NoteCode.RESTART_SERVER, "restart the agent to use it")) for name in named),
+    )
     assert (held.config.node_name, held.config.ports.http, held.config.log_level) == ("n1", 8500, "warn")
     assert [line["event"] for line in lines if line["log_level"] == "warning"] == [
         "node_name: changed, but not applied: restart the agent to use it",

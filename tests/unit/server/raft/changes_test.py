@@ -105,7 +105,9 @@ def test_a_server_that_is_not_listed_commits_nothing_and_never_campaigns():
 
 def test_a_new_server_is_listed_only_when_it_has_its_vote():
     lab = led("ABC")
-    assert attempt(lab, adding("D")).reason.startswith("D is not connected")
+    waiting = attempt(lab, adding("D"))
+    assert waiting.reason.startswith("D is not connected")
+    assert waiting.lacks_link
 
     lab.start("D", rejoin=True)
     outcomes = lab["A"].change(adding("D"))

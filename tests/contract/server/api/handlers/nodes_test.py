@@ -248,7 +248,13 @@ async def test_a_reload_reports_its_error() -> None:
 
     assert read(done) == {
         "Changed": ["log_level"],
-        "Kept": [{"Setting": "ports", "Remedy": "restart the agent to use it"}],
+        "Kept": [
+            {
+                "Setting": "ports",
+                "Remedy": "restart the agent to use it",
+                "RemedyCode": {"Code": "RestartServer", "Values": {}},
+            }
+        ],
     }
     assert (failed.status, failed.text) == (500, "the settings stay as they are: n1.hcl: x: unknown key")
     assert world.reloads.count == 2

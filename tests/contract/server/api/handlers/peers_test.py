@@ -34,8 +34,9 @@ async def test_a_server_is_added_after_it_has_caught_up_and_recorded_once(node):
         world.rafts["n1"].outcomes = [ChangeAnswer(Verdict.WAITING, "n4", "n4 catches up")]
         answers = [await world.fetch("PUT", f"{ADD}:8300") for _ in range(3)]
 
-        done = (200, {"Servers": ["n1", "n2", "n3", "n4"], "Progress": ""})
-        waits = (202, {"Servers": ["n1", "n2", "n3"], "Progress": "n4 catches up"})
+        done = (200, {"Servers": ["n1", "n2", "n3", "n4"], "Progress": "", "ProgressCode": None})
+        code = {"Code": "PeerNotListedYet", "Values": {"server": "n4"}}
+        waits = (202, {"Servers": ["n1", "n2", "n3"], "Progress": "n4 catches up", "ProgressCode": code})
         assert [(each.status, json.loads(each.text)) for each in answers] == [waits, done, done]
         assert await recorded(world) == ["Add peer: n4, 10.0.0.4:8300"]
         assert (await voters(world))["n4"] == ("10.0.0.4:8300", True)

@@ -1,0 +1,1 @@
+"""The codes and values of steps and warnings."""
