@@ -1,7 +1,7 @@
 """The table of all commands: the name of each, its released spelling, and the module of ``cli`` that implements it.
 
 Messages of the API, of the Python client and in logs name commands in the released spelling. Programs match on these texts, and the
-command line of every release can run that spelling. ``with_short_names`` translates a message just before a command prints it.
+command line of every release can run that spelling. A command translates such a sentence with ``cli.wording.references``.
 """
 
 from __future__ import annotations
@@ -13,6 +13,12 @@ from functools import cache
 from typing import NamedTuple
 
 _LISTING = ("list", "status")
+
+TOKEN_FILES = ("CASERVER_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
+TOKENS = ("CASERVER_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
+FILES_FIRST = (*TOKEN_FILES, *TOKENS)  # as in Consul
+# admin.env sets CONSUL_HTTP_TOKEN_FILE. A user who sets CASERVER_HTTP_TOKEN in that shell must not act as the manager.
+CASERVER_FIRST = ("CASERVER_HTTP_TOKEN_FILE", "CASERVER_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN")
 
 
 class System(Enum):
@@ -32,6 +38,10 @@ class Row(NamedTuple):
     is_listing: bool = False  # the name is a noun that lists or shows, so it also takes `list` or `show`
     needs: System = System.ANY  # tests/e2e/other_systems_test.py tries each command
     frozen: str = ""  # below ``caserver.cli.released``; its ``COMMANDS`` come first for the released spelling
+
+    def token_variables(self, spelling: str) -> tuple[str, ...]:
+        """Return the variables that can supply the token of a spelling. The first one that is set counts."""
+        return FILES_FIRST if spelling == self.released else CASERVER_FIRST
 
 
 def _kept(module: str, *names: str, needs: System = System.ANY, frozen: str = "") -> list[Row]:

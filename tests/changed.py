@@ -81,7 +81,7 @@ TESTS = {
     "caserver/cli/* caserver/server/authority/initialization.py": "cluster/first_root*",
     "caserver/cli/* caserver/commands.py caserver/server/api/documents/* caserver/*revo*": "releases/outputs*",
     "caserver/*revo*": "cluster/former_release*",
-    "caserver/cli/printers/causes.py": "cluster/older_server*",
+    "caserver/cli/wording/causes.py": "cluster/older_server*",
     "caserver/cli/* caserver/common/* caserver/*/factory.py caserver/*/registry.py": "e2e/start_up*",
     "caserver/commands.py caserver/cli/* caserver/client/* caserver/common/* caserver/pki/tls.py": "e2e/other_systems*",
     "caserver/cli/*init* caserver/cli/*install* caserver/cli/setup/machine.py deploy/*.service": "e2e/production* e2e/packages*",

@@ -9,19 +9,23 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 
 from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
-from caserver.cli.calls.api import CallFailed, described
+from caserver.cli.calls.api import CallFailed
 from caserver.cli.calls.spiffe_ids import with_names
+from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed, UsageError
-from caserver.cli.frame.style import is_released, styled
 from caserver.cli.frame.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.cli.manual import overview
-from caserver.cli.printers.causes import for_people
 from caserver.cli.printers.output import complain, listed_faults, say
-from caserver.cli.printers.printer import Printer, printing_with
 from caserver.cli.printers.streams import OutputFailed, flush
+from caserver.cli.released.arguments import are_harmless
 from caserver.cli.released.printer import FrozenPrinter, KeptNamePrinter
+from caserver.cli.wording.causes import capitalized
+from caserver.cli.wording.printer import Printer, printer, printing_with
+from caserver.cli.wording.references import translated
 from caserver.client import ClientError
 from caserver.commands import System
 from caserver.common.systems import WrongSystem, require
@@ -56,11 +60,7 @@ def _run(words: Sequence[str], environ: Mapping[str, str]) -> int:
         return 0
     spelling, arguments = ("version", ()) if words and words[0] in ("-v", "-version", "--version") else find(words)
     if spelling:
-        row = ROW_OF[spelling]
-        with (
-            styled(environ, uses_names=spelling == row.name, is_released=spelling == row.released),
-            printing_with(_printer_for(spelling, environ)),
-        ):
+        with printing_with(_printer_for(spelling, environ)):
             return _run_command(VERBS[spelling], arguments, environ)
     group, rest = overview.group_of(words)
     if rest and rest[0] in ("-h", "-help", "--help", "help"):
@@ -78,8 +78,7 @@ def _printer_for(spelling: str, environ: Mapping[str, str]) -> Printer:
 
 
 def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[str, str]) -> int:
-    example = f"\nExample: {command.example}" if command.example and not is_released() else ""
-    usage = f"{command.synopsis}{example}\nOptions: caserver {command.words} -h"
+    usage = printer().usage(command.words, command.synopsis, command.example)
     if arguments and not arguments[0].startswith("-") and subcommands(command.words) and not command.arguments:
         word = arguments[0]
         complain(
@@ -88,9 +87,9 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         )
         return EXIT_FAILED
     try:
-        parsed = command.parse(arguments)
+        parsed = _parse(command, arguments)
     except UsageError as exc:
-        complain(f"{for_people(str(exc))}\n{usage}" + (f"\nFailed to parse args: {exc}" if is_released() else ""))
+        complain(printer().unparsed(exc.message, usage))
         return EXIT_FAILED
     if parsed.help_wanted:
         say(overview.command_help(command.words))
@@ -99,16 +98,25 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         _require_system(command, parsed)
         return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
-        complain(f"{for_people(str(exc))}\n{usage}")
+        complain(f"{exc.message}\n{usage}")
     except CommandFailed as exc:
-        complain(_explained(exc))
+        complain(exc.message if command.words == ROW_OF[command.words].released else _explained(exc))
     except WrongSystem as exc:
         complain(f"{exc}.")
     except ClientError as exc:
-        complain(described(exc))
+        complain(worded(exc))
     except InvalidConfig as exc:
         complain(listed_faults("The configuration has faults:", exc))
     return EXIT_FAILED
+
+
+def _parse(command: Command, arguments: Sequence[str]) -> Parsed:
+    row = ROW_OF[command.words]
+    if command.words == row.released:
+        parsed = command.parse(arguments, may_ignore=partial(are_harmless, row.released))
+    else:
+        parsed = command.parse(arguments)
+    return replace(parsed, token_variables=row.token_variables(command.words))
 
 
 def _require_system(command: Command, parsed: Parsed) -> None:
@@ -122,8 +130,8 @@ def _require_system(command: Command, parsed: Parsed) -> None:
 
 def _explained(failure: CommandFailed) -> str:
     """Return the message of a failure. It must not blame a token that the server cannot know yet."""
-    if isinstance(failure, CallFailed) and not is_released() and may_lack_root(failure):
+    if isinstance(failure, CallFailed) and may_lack_root(failure):
         with suppress(ClientError):  # an answer that is not JSON
             if why := why_no_root(failure.api):
-                return "\n".join(each[:1].upper() + each[1:] for each in (NO_TOKENS, *why.splitlines()))
-    return for_people(str(failure))
+                return "\n".join(capitalized(line) for line in (NO_TOKENS, *translated(why).splitlines()))
+    return failure.message

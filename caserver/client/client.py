@@ -435,7 +435,10 @@ class Client:
             dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
             cause = explained(exc, route, dialed, self._port_hint)
             message = f"{self._shown(method, target)}: {cause.prefix}{cause.reason}"
-            raise NotConnected(message, cause.remedy, code=cause.code, values=self._values(cause.reason)) from exc
+            facts = self._values(cause.reason)
+            if cause.proxy:
+                facts["proxy"] = cause.proxy
+            raise NotConnected(message, cause.remedy, code=cause.code, values=facts) from exc
         self._through = route.through if route.is_tunnel else ""
         if self._interrupted:
             raise self._unanswered(method, target, "interrupted")

@@ -22,6 +22,7 @@ class Cause(NamedTuple):
     prefix: str  # what Go writes before the reason, such as "x509: "
     reason: str
     remedy: str
+    proxy: str = ""  # see ``NotConnected``
 
 
 def explained(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
@@ -32,11 +33,13 @@ def explained(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
         return _tls_cause(exc)
     code, prefix, reason = dial_failure(exc)
     remedy = _dial_remedy(exc)
+    proxy = ""
     if route.note:
         hint += f"; {route.note}"
     elif not route.is_local:
         remedy += "; if this host needs a proxy, set HTTPS_PROXY"
-    return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy)
+        proxy = "unset"
+    return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy, proxy)
 
 
 def _tunnel_cause(exc: OSError, route: Route, dialed: str) -> Cause:
@@ -49,7 +52,7 @@ def _tunnel_cause(exc: OSError, route: Route, dialed: str) -> Cause:
         proxied = handshake.prefix + handshake.reason
         if handshake.code is ConnectionCode.UNTRUSTED_CERTIFICATE:
             remedy = f"{_INTERCEPTS}; otherwise {handshake.remedy}"
-    return Cause(code, f"dial {dialed}: {prefix}", f"{direct}; {route.through}: {proxied}", remedy)
+    return Cause(code, f"dial {dialed}: {prefix}", f"{direct}; {route.through}: {proxied}", remedy, "failed")
 
 
 def _tls_cause(exc: ssl.SSLError) -> Cause:

@@ -83,7 +83,10 @@ class ConnectionFailed(ClientError):
 
 
 class NotConnected(ConnectionFailed):
-    """There was no connection, so the request was not sent."""
+    """There was no connection, so the request was not sent.
+
+    The value ``proxy`` is "failed" if a proxy was tried, too, and "unset" if the server is remote and no proxy is set.
+    """
 
 
 def decoded_json(body: bytes | str) -> Any:

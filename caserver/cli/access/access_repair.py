@@ -19,8 +19,8 @@ from caserver.cli.files.out_files import warn_of_file
 from caserver.cli.frame.failures import Action, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.printers.output import complain, format_flag
-from caserver.cli.printers.references import variable_name
 from caserver.cli.printers.results import conclude, narrate
+from caserver.cli.wording.references import variable_name
 from caserver.client.client import variable
 from caserver.client.refusals import is_unknown_token
 from caserver.common.files import replacing

@@ -16,8 +16,8 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.printers.lists import Listing, show_list
 from caserver.cli.printers.output import complain, format_flag, say, server_now
-from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import command_name
 from caserver.client import Answer, ClientError, UnexpectedResponse
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ErrorCode

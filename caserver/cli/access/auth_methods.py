@@ -28,7 +28,7 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, short_ids
 from caserver.cli.printers.output import complain
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.common.text import untrusted_json
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from caserver.cli.access.texts import AccessPrinter, labelled
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, relative, seconds_since, short_ids, span
 from caserver.cli.printers.output import counted
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.common.host_times import SILENT_AFTER
 from caserver.common.text.quoting import first_few
 

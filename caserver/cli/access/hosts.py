@@ -16,9 +16,9 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.frame.names import NAME_MEMBERS, given_names, name_flags
 from caserver.cli.printers.lists import DETAILED, SHORT_ID
-from caserver.cli.printers.output import complain, emit, table, warn
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.printers.output import complain, say, table, warn
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import command_name, translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.hosts import HostAnswer, HostChange
@@ -208,7 +208,7 @@ def prune_hosts(acl: ACL, printer: HostPrinter) -> None:
         for each in hosts
     ]
     if acl.parsed.text("format") != "json":
-        emit(table([("ID", "Name", "Services", printer.last_login), *rows]))
+        say(table([("ID", "Name", "Services", printer.last_login), *rows]))
     if status["Doubt"] and not acl.parsed.switch("force"):
         raise CommandFailed(
             f"Nothing was deleted: {translated(status['Doubt'])}\n"
@@ -256,7 +256,7 @@ COMMANDS = (
             "all",
             "Also list the machines that have vanished or left, instead of counting them.",
             Takes.NOTHING,
-            is_released=False,
+            needs_short_name=True,
         ),
         DETAILED,
         FORMAT[0],

@@ -21,7 +21,7 @@ from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes, 
 from caserver.cli.frame.names import given_names
 from caserver.cli.printers.lists import SHORT_ID, seconds_since, span
 from caserver.cli.printers.output import complain, escaped, warn
-from caserver.cli.printers.references import command_name
+from caserver.cli.wording.references import command_name
 
 if TYPE_CHECKING:
     from caserver.common.answers.hosts import HostAnswer, JoinTokenRequest

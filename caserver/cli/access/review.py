@@ -25,6 +25,7 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
+from caserver.cli.frame.verbs import ROW_OF
 from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.output import complain, format_flag, server_now, with_short_remedies
 from caserver.cli.printers.results import show_data
@@ -48,7 +49,8 @@ class _Record:
     def doubt(self) -> str:
         """Why an object without an edit may have changed; empty if it has not."""
         if self.complete_after is None:
-            return "the cluster records changes only after an upgrade; see: caserver operator upgrade status"
+            upgrade = ROW_OF["upgrade"].released  # the JSON of both spellings has this text
+            return f"the cluster records changes only after an upgrade; see: caserver {upgrade}"
         if restored := self.edits.get("restore/"):
             return f"a backup was RESTORED at {restored}, which may have changed anything"
         is_complete = self.complete_after < self.since

@@ -8,7 +8,7 @@ from typing import TypedDict
 
 from caserver.cli.access.review_rows import LOGINS, MANAGEMENT
 from caserver.cli.printers.colour import Colour, paint
-from caserver.cli.printers.references import command_name, resolved, translated
+from caserver.cli.wording.references import command_name, resolved, translated
 from caserver.pki.checks import CheckDocument
 
 _DESCRIPTION_MAX = 30  # characters

@@ -18,7 +18,7 @@ from caserver.cli.calls.api import API
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, escaped
-from caserver.cli.printers.references import command_name
+from caserver.cli.wording.references import command_name
 from caserver.client.refusals import is_unknown_token
 from caserver.common.file_marks import is_marked, mark
 from caserver.server.state.stored.acl import MANAGEMENT_ID

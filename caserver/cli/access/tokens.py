@@ -18,7 +18,7 @@ from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.output import counted
-from caserver.cli.printers.references import command_name
+from caserver.cli.wording.references import command_name
 from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from caserver.server.state.stored.login import HOST_METHOD
 
@@ -268,7 +268,7 @@ COMMANDS = (
         "List the tokens without their secrets.",
         "tokens",
         partial(list_tokens, printer=PLAIN),
-        Flag("all", "Also list the tokens of hosts and logins.", Takes.NOTHING, is_released=False),
+        Flag("all", "Also list the tokens of hosts and logins.", Takes.NOTHING, needs_short_name=True),
         DETAILED,
         *FORMAT,
     ),

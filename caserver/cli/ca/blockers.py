@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_texts import HolderPrinter, named, unknown_holders
 from caserver.cli.printers.output import counted
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.wording.references import command_name, translated
 from caserver.health.holders import unserved
 
 if TYPE_CHECKING:

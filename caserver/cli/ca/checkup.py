@@ -94,7 +94,7 @@ class Checkup:
 
     def _count_holders(self) -> None:
         with suppress(CommandFailed):  # the verdict then uses the census that the server takes in the background
-            self._api.send("", routes.GET_CA_HOLDERS, query={"stale": ""})
+            self._api.send(None, routes.GET_CA_HOLDERS, query={"stale": ""})
 
     def _of_server(self, *, tries: bool) -> Judgement | None:
         """Return the judgement of the server; None if it is too old to have one."""

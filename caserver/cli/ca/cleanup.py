@@ -11,7 +11,7 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, show_list
 from caserver.cli.printers.output import format_flag, show
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.wording.references import command_name, translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Cleanup, Cleanups

@@ -18,7 +18,7 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.printers.output import complain
-from caserver.cli.printers.references import command_name
+from caserver.cli.wording.references import command_name
 from caserver.common.text import forms, untrusted_json
 from caserver.common.text.fields import fold, nearest, with_go_durations
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind

@@ -16,9 +16,9 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, show_list
-from caserver.cli.printers.output import as_json, emit, escaped, format_flag, left, say, server_now, table
-from caserver.cli.printers.references import command_name
+from caserver.cli.printers.output import as_json, escaped, format_flag, left, say, server_now, table
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import command_name
 from caserver.client import Answer
 from caserver.common.text import pem
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -46,7 +46,7 @@ LeafPrinter = Callable[[Parsed, "Leaf", Answer], None]
 def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = API(parsed, environ).ask(Action("read CA configuration"), routes.GET_CA_CONFIGURATION)
     # Without ForceWithoutCrossSigning, like Consul's client: it is for one rotation, not for the next `set-config`.
-    emit(as_json({key: dict(document).get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
+    say(as_json({key: dict(document).get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
 
 
 def text_of(name: str, what: str, *, may_be_der: bool = False) -> str:
@@ -67,7 +67,7 @@ def _roots(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).send(Action("read CA roots"), routes.GET_CA_ROOTS)
     document = routes.GET_CA_ROOTS.decode(answer)
     if parsed.text("format") == "pem":
-        emit("".join(_ended(root["RootCert"]) for root in document.get("Roots") or ()))
+        say("".join(_ended(root["RootCert"]) for root in document.get("Roots") or ()))
     else:
         show_list(parsed, document, lambda _: _root_table(document, answer), lambda found: _listing(found, answer))
 
@@ -175,7 +175,7 @@ def _save(parsed: Parsed, leaf: Leaf) -> None:
 def print_leaf(parsed: Parsed, leaf: Leaf, answer: Answer) -> None:
     """Print a leaf as a table, as JSON or in PEM."""
     if parsed.text("format") == "pem":
-        emit("".join(_pems(leaf)))
+        say("".join(_pems(leaf)))
     else:
         show_data(parsed, leaf, lambda _: _leaf_table(leaf, answer))
 

@@ -11,7 +11,7 @@ from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers import progress
 from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.output import counted, left, show, with_short_remedies
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.common.text.quoting import printable
 from caserver.health.facts import Gap
 from caserver.health.judgement import Judgement

@@ -31,13 +31,13 @@ def may_lack_root(failure: BaseException) -> bool:
 def why_no_root(api: API) -> str:
     """Return why the CA is not initialized; empty if it is, or if that is unknown. The requests need no token."""
     with suppress(CommandFailed):
-        if api.ask("", routes.GET_CA_ROOTS, query={"stale": ""})["TrustDomain"]:  # tokens exist from then on
+        if api.ask(None, routes.GET_CA_ROOTS, query={"stale": ""})["TrustDomain"]:  # tokens exist from then on
             return ""
         if cause := cause_of_no_root(problems_of_server(api)):
             return cause["Reason"]
         return (
             f"try again in a moment; if that lasts, only the leader knows the reason. Its address for Raft is "
-            f"{api.ask('', routes.GET_STATUS_LEADER)}. Read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
+            f"{api.ask(None, routes.GET_STATUS_LEADER)}. Read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
         )
     return ""
 

@@ -17,7 +17,7 @@ from caserver.cli.calls.retries import persistently
 from caserver.cli.frame.flags import CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import escaped, warning
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.wording.references import command_name, translated
 from caserver.health.holders import check_unattended
 
 if TYPE_CHECKING:

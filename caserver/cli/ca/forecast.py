@@ -11,7 +11,7 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Parsed
 from caserver.cli.printers.output import format_flag, left, server_now, show, table, with_short_remedies
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Forecast

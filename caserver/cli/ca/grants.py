@@ -14,7 +14,7 @@ from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Usage
 from caserver.cli.frame.names import given_names, name_flags
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.grants import GrantChange, GrantResult, ServiceGrant, ServiceGrants

@@ -13,7 +13,7 @@ from caserver.cli.ca.holders import Progress, is_partner, name_of
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.common.text.quoting import first_few
 
 if TYPE_CHECKING:

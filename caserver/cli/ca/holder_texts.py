@@ -9,7 +9,7 @@ from caserver.cli.ca.holder_narrator import WaitNarrator
 from caserver.cli.ca.holders import Rotation
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import table
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.wording.references import command_name, translated
 from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
 
 if TYPE_CHECKING:

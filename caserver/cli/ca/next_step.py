@@ -6,7 +6,7 @@ import re
 
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.printers.output import left
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.health.facts import NO_ACL_READ, TOO_OLD, Facts
 from caserver.pki.checks import Check, Severity
 

@@ -33,7 +33,7 @@ def health_document(api: API, route: Endpoint[AnswerT, Never], **query: str) -> 
 def optional(api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT | None:
     """Return an answer; None if the server cannot give it."""
     with suppress(CommandFailed):
-        return api.ask("", route, query=query)
+        return api.ask(None, route, query=query)
     return None
 
 

@@ -33,7 +33,7 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
     facts.keyring = optional(api, routes.GET_OPERATOR_KEYRING, stale="")
     facts.services = list(_services(api))
     with suppress(CommandFailed):  # the check names the missing permission
-        answer = api.send("", routes.GET_AGENT_SELF)
+        answer = api.send(None, routes.GET_AGENT_SELF)
         facts.settings = routes.GET_AGENT_SELF.decode(answer).get("DebugConfig", {}) | {
             "Backups": answer.headers.get("X-Caserver-Backups")
         }
@@ -60,7 +60,7 @@ def issuer_warnings(api: API) -> list[str]:
 
 def _add_hosts(api: API, facts: Facts) -> None:
     try:
-        facts.hosts = api.ask("", routes.GET_ACL_HOSTS_STATUS, query={"stale": ""})
+        facts.hosts = api.ask(None, routes.GET_ACL_HOSTS_STATUS, query={"stale": ""})
     except CommandFailed as exc:
         reasons = {HTTPStatus.NOT_FOUND.value: TOO_OLD, HTTPStatus.FORBIDDEN.value: NO_ACL_READ}
         if status_of(exc) != HTTPStatus.UNAUTHORIZED:  # ACLs are off, so no host can join

@@ -16,9 +16,9 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
-from caserver.cli.printers.output import as_json, emit, format_flag, server_now, table, warn
-from caserver.cli.printers.references import translated
+from caserver.cli.printers.output import as_json, format_flag, say, server_now, table, warn
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import translated
 from caserver.pki import omitted_roots
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).send(Action("read the bundle"), routes.GET_WELL_KNOWN_SPIFFE_BUNDLE)
-    emit(as_json(routes.GET_WELL_KNOWN_SPIFFE_BUNDLE.decode(answer)))
+    say(as_json(routes.GET_WELL_KNOWN_SPIFFE_BUNDLE.decode(answer)))
     if omitted := answer.headers.get(omitted_roots.HEADER):
         warn([omitted_roots.omission(omitted.split(","))])
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holder_texts import HolderPrinter
 from caserver.cli.frame.flags import DRY_RUN, Parsed
-from caserver.cli.printers.output import as_json, complain, counted, emit, escaped, say, say_now, table, warning
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
+from caserver.cli.wording.references import command_name, translated
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -36,7 +36,7 @@ class PlanPrinter:
         """Print the answer to a change. ``done`` is the first line after a success."""
         dry_run = parsed.switch(DRY_RUN.name)
         if parsed.text("format") == "json":
-            emit(as_json(plan or {}))
+            say(as_json(plan or {}))
         elif plan and plan.get("Faults"):
             say("This change would be refused:\n\n" + "\n".join(map(translated, plan["Faults"])))
         else:

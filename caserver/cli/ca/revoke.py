@@ -19,7 +19,7 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import format_flag, show, with_short_remedies
-from caserver.cli.printers.references import command_name
+from caserver.cli.wording.references import command_name
 from caserver.client.client import new_idempotency_key
 from caserver.common.holder_times import SETTLE
 from caserver.former import keep_names

@@ -13,7 +13,7 @@ from caserver.cli.ca.revoke_notes import warnings_of, with_warnings
 from caserver.cli.ca.revoke_texts import RevocationPrinter
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, counted, escaped, warning
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note

@@ -15,7 +15,7 @@ from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
 from caserver.cli.ca.revoke_notes import in_past_tense, stolen_of, warnings_of
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, warning
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.wording.references import command_name, translated
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 

@@ -18,7 +18,7 @@ from caserver.cli.ca.revoke_request import finishing
 from caserver.cli.calls.retries import persistently, status_of
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import escaped, warning
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus

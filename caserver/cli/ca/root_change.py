@@ -17,8 +17,8 @@ from caserver.cli.calls.retries import patiently
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.frame.waiting import pause
-from caserver.cli.printers.output import as_json, complain, emit, escaped, say, warn
-from caserver.cli.printers.references import command_name, translated
+from caserver.cli.printers.output import as_json, complain, escaped, say, warn
+from caserver.cli.wording.references import command_name, translated
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
@@ -57,7 +57,7 @@ def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
         query["subject"] = parsed.text("subject")
     made = API(parsed, environ).ask(Phrase("Error with the CSR"), routes.PUT_CA_CSR, query=query)
     if parsed.text("format") == "json":
-        emit(as_json(made))
+        say(as_json(made))
     else:
         say(made["CSR"].rstrip() or "CSR discarded!")
     warn(made.get("Warnings") or [])

@@ -17,8 +17,8 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.printers.output import escaped, say
-from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import narrate
+from caserver.cli.wording.references import command_name
 
 if TYPE_CHECKING:
     from caserver.common.answers.holders import Holders

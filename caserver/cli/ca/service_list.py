@@ -20,7 +20,7 @@ from caserver.cli.printers.output import (
     table,
     with_short_remedies,
 )
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.common.text.fields import ROOT_ID_SHOWN
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import DRY_RUN, Command, Kind, Parsed, UsageError
 from caserver.cli.printers.output import format_flag
-from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import command_name
 
 if TYPE_CHECKING:
     from caserver.common.answers.denials import Denial

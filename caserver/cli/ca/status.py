@@ -18,8 +18,8 @@ from caserver.cli.frame.waiting import pause
 from caserver.cli.printers import progress
 from caserver.cli.printers.output import (
     as_json,
-    emit,
     format_flag,
+    say,
 )
 from caserver.former import keep_names
 
@@ -36,7 +36,7 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> int:
         _watch(api, is_json=is_json)
     verdict = Verdict(api)
     screen = Screen(verdict)
-    emit(as_json(screen.document()) if is_json else screen.text())
+    say(as_json(screen.document()) if is_json else screen.text())
     return EXIT_CODES[verdict.judgement.word]
 
 
@@ -50,7 +50,7 @@ def _watch(api: API, *, is_json: bool) -> None:
 def _show_json(api: API, status: CAStatus, _now: datetime | None, shown: str) -> str:
     line = json.dumps(Screen(Verdict(api, status)).document())
     if line != shown:
-        emit(line)
+        say(line)
     return line
 
 

@@ -16,7 +16,7 @@ from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.lists import relative
 from caserver.cli.printers.output import counted, left, with_short_remedies
 from caserver.cli.printers.progress import size_of
-from caserver.cli.printers.references import resolved, translated
+from caserver.cli.wording.references import resolved, translated
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
 from caserver.health.facts import HOSTS

@@ -35,14 +35,14 @@ class Verdict:
 
     def _read_status(self, api: API) -> CAStatus | None:
         try:
-            return api.ask("", routes.GET_CA_STATUS, query={"stale": ""})
+            return api.ask(None, routes.GET_CA_STATUS, query={"stale": ""})
         except CommandFailed as exc:
             self._unread["the roots and services"] = Gap(str(exc))
             return None
 
     def _read_partners(self, api: API) -> list[str] | None:
         try:
-            answer = api.ask("", routes.GET_CA_PARTNERS, query={"stale": ""})
+            answer = api.ask(None, routes.GET_CA_PARTNERS, query={"stale": ""})
         except CommandFailed as exc:
             if status_of(exc) == HTTPStatus.NOT_FOUND:  # an older release has none
                 return []

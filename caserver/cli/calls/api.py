@@ -1,4 +1,4 @@
-"""The HTTP API as commands use it: the flags for address, TLS and token, and calls that fail with Consul's texts."""
+"""The HTTP API as commands use it: the flags for address, TLS and token, and calls that fail with their action and cause."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any, BinaryIO, TypeVar
 
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.failover import Failover, OneServer
-from caserver.cli.frame.failures import ActionFailed, Phrase, worded
+from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import Flag, Kind, Parsed, Takes, UsageError, options
-from caserver.cli.frame.style import is_released
-from caserver.cli.printers.output import complain, warn
-from caserver.cli.printers.references import resolved
+from caserver.cli.printers.output import complain, warning
+from caserver.cli.wording.references import variable_name
 from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable
+from caserver.commands import TOKEN_FILES, TOKENS
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
 
@@ -64,7 +64,7 @@ class CallFailed(ActionFailed):
 
     cause: ClientError
 
-    def __init__(self, action: Phrase | str, cause: ClientError, api: API) -> None:
+    def __init__(self, action: Phrase | None, cause: ClientError, api: API) -> None:
         super().__init__(action, cause)
         self.api = api
 
@@ -97,7 +97,8 @@ class API:
         elif file := token_file(parsed, environ):
             settings = replace(settings, token=_read_token(file))
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
-        warn([*_ignored_tls(parsed, settings), *ignored_tokens])
+        for text in (*_ignored_tls(parsed, settings), *ignored_tokens):
+            complain(warning(text))
         others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
         self.client = Failover(settings, others, complete) if others else OneServer(complete(settings))
         self._servers = settings, others, complete
@@ -111,7 +112,7 @@ class API:
 
     def call(
         self,
-        failure: Phrase | str,
+        failure: Phrase | None,
         method: str,
         path: str,
         *,
@@ -129,7 +130,7 @@ class API:
 
     def send(
         self,
-        failure: Phrase | str,
+        failure: Phrase | None,
         route: Endpoint[object, BodyT],
         *,
         query: Mapping[str, str] | None = None,
@@ -142,7 +143,7 @@ class API:
 
     def ask(
         self,
-        failure: Phrase | str,
+        failure: Phrase | None,
         route: Endpoint[AnswerT, BodyT],
         *,
         query: Mapping[str, str] | None = None,
@@ -152,14 +153,9 @@ class API:
         """Send the request of ``route`` and return the document of the answer. It fails like ``call``."""
         return route.decode(self.send(failure, route, query=query, body=body, idempotency_key=idempotency_key))
 
-    def get(self, failure: Phrase | str, path: str, **query: str) -> Any:
+    def get(self, failure: Phrase | None, path: str, **query: str) -> Any:
         """Return the JSON answer to a GET request."""
         return self.call(failure, "GET", path, query=query).json()
-
-
-def described(exc: ClientError, failure: Phrase | str = "") -> str:
-    """Return the message of a failed call, with its remedy on a second line."""
-    return resolved(worded(exc, failure))
 
 
 def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSettings:
@@ -184,13 +180,16 @@ def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSetting
 
 
 def token_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
-    """Return the file with the token, if one applies. As in Consul, a flag beats a variable, and then a file beats a token.
-
-    admin.env sets CONSUL_HTTP_TOKEN_FILE. A user who sets CASERVER_HTTP_TOKEN in that shell must not act as the manager.
-    """
-    if not is_released() and environ.get("CASERVER_HTTP_TOKEN") and not environ.get("CASERVER_HTTP_TOKEN_FILE"):
+    """Return the file with the token, if one applies. A flag beats every variable, and -token-file beats -token."""
+    if parsed.text("token-file") or parsed.text("token"):
         return parsed.text("token-file")
-    return parsed.text("token-file") or ("" if parsed.text("token") else variable(environ, "HTTP_TOKEN_FILE"))
+    if _first_set(parsed.token_variables, environ) in TOKEN_FILES:
+        return variable(environ, "HTTP_TOKEN_FILE")
+    return ""
+
+
+def _first_set(names: Sequence[str], environ: Mapping[str, str]) -> str:
+    return next(filter(environ.get, names), "")
 
 
 def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | None) -> Iterator[str]:
@@ -203,7 +202,8 @@ def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | N
         if text and (empty := [each for each in ("token", "token-file") if each in parsed.given]):
             yield f"-{empty[0]} is empty, so the token of the environment is used"
         elif variable(environ, "HTTP_TOKEN") not in ("", text):
-            yield "CONSUL_HTTP_TOKEN is ignored, because CONSUL_HTTP_TOKEN_FILE is set; unset one of them"
+            ignored = _first_set(TOKENS, environ)
+            yield f"{ignored} is ignored, because {_first_set(TOKEN_FILES, environ)} is set; unset one of them"
 
 
 def _ignored_tls(parsed: Parsed, settings: ClientSettings) -> Iterator[str]:
@@ -212,7 +212,7 @@ def _ignored_tls(parsed: Parsed, settings: ClientSettings) -> Iterator[str]:
     if given and not Client(replace(settings, token=None)).is_https:
         yield f"-{given[0]} is ignored, because the address is plain HTTP; write https://"
     elif given and given[0].startswith("ca-") and not settings.verify:
-        yield f"-{given[0]} is ignored, because CONSUL_HTTP_SSL_VERIFY is false; unset it to verify the server"
+        yield f"-{given[0]} is ignored, because {variable_name('HTTP_SSL_VERIFY')} is false; unset it to verify the server"
     elif parsed.text("client-key") and not settings.client_cert:
         yield "-client-key is ignored, because -client-cert is missing"
 
@@ -227,7 +227,8 @@ def _read_token(file: str) -> Secret | None:
     try:
         token = read_text(checked_path(file, any_form=True), may_be_empty=True).strip()
     except Unreadable as exc:
-        raise UsageError(f"Error loading token file {exc.filename}: {exc.strerror}; {exc.remedy}") from exc
+        action = Action("load token file {file}", file=exc.filename)
+        raise UsageError(f"{action}: {exc.strerror}; {exc.remedy}") from exc
     if not token:  # no error, as in Consul
         complain(f"The token file {file} is empty, so no token is sent")
     return Secret(token) if token else None

@@ -6,16 +6,15 @@ if it cannot act twice.
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, BinaryIO
 
-from caserver.cli.frame.style import is_released
+from caserver.cli.frame.failures import in_one_line
 from caserver.cli.frame.waiting import monotonic
-from caserver.cli.printers.causes import for_people
 from caserver.cli.printers.output import complain
+from caserver.cli.wording.printer import printer
 from caserver.client.client import (
     Answer,
     Client,
@@ -27,12 +26,11 @@ from caserver.client.client import (
     new_idempotency_key,
 )
 from caserver.common.text.quoting import without_password
+from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
     from caserver.client.connection import Kept
 
-NO_LEADER = "No cluster leader"
-_UNKNOWN = "outcome unknown"
 _KEYS_LEVEL = 3  # from this cluster level on, every server knows the key of a write in _REPEATABLE
 # Seconds; less than any pause of a command. If a machine is gone, a new connection fails after 5 s, but a kept one after 60 s.
 _IDLE_MAX = 0.15
@@ -124,35 +122,27 @@ class Failover(Client):
             else:
                 self._reported.discard(server.address)
                 return answer
-        raise _in_doubt(unsettled or max(failures, key=_progress), unsettled)
+        raise _in_doubt(unsettled or printer().most_telling(failures), unsettled)
 
     def _leave(self, server: ClientSettings, error: ClientError, *, is_last: bool) -> None:
         self._servers = [*(each for each in self._servers if each is not server), server]
         if not is_last and server.address not in self._reported:
             self._reported.add(server.address)
             failed, then = (without_password(each.address) for each in (server, self._servers[0]))
-            complain(f"Warning: {failed} failed, trying {then}: {for_people(' '.join(str(error).split()))}")
+            complain(f"Warning: {failed} failed, trying {then}: {in_one_line(error)}")
 
 
 def _is_of_one_server(error: ClientError) -> bool:
     """Whether another server may answer better. A status of 503 with a document is the answer about one server."""
     if not isinstance(error, UnexpectedResponse):
         return isinstance(error, ConnectionFailed)
-    is_unavailable = error.status == HTTPStatus.SERVICE_UNAVAILABLE and not error.text.startswith("{")
-    return is_unavailable or error.text.startswith(NO_LEADER)
-
-
-def _progress(error: ClientError) -> tuple[bool, ...]:
-    """Return whether an attempt got an answer, a connection, or a handshake. The one that got furthest explains most."""
-    is_answered, is_connected = not isinstance(error, ConnectionFailed), not isinstance(error, NotConnected)
-    if is_released():
-        return (is_answered,)
-    return is_answered, is_connected, isinstance(error.__cause__, ssl.SSLError)
+    is_unavailable = error.status == HTTPStatus.SERVICE_UNAVAILABLE and error.code is not ErrorCode.UNHEALTHY
+    return is_unavailable or error.code is ErrorCode.NO_LEADER
 
 
 def _may_have_acted(error: ClientError) -> bool:
     if isinstance(error, UnexpectedResponse):
-        return error.text.startswith(_UNKNOWN)
+        return error.code is ErrorCode.OUTCOME_UNKNOWN
     return not isinstance(error, NotConnected)
 
 

@@ -6,7 +6,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.frame.failures import Phrase
 from caserver.cli.frame.flags import CommandFailed
-from caserver.cli.printers.references import command_name
+from caserver.cli.wording.references import command_name
 from caserver.health.holders import FINISHING_LEVEL, level_of
 
 

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, escaped
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.client import UnexpectedResponse
 
 OUTAGE_MAX = 90  # attempts, a second apart

@@ -6,12 +6,14 @@ from collections.abc import Mapping
 from dataclasses import replace
 from functools import cache
 
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, API_FLAGS
-from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed
+from caserver.cli.frame.failures import Action, ActionFailed
+from caserver.cli.frame.flags import Command, Kind, Parsed
 from caserver.common.text.values import is_spiffe_id
 from caserver.errors import InvalidRequest
 
-_FAILURE = "Error checking the SPIFFE ID"
+_CHECK = Action("check the SPIFFE ID")
 
 
 def with_names(command: Command, parsed: Parsed, environ: Mapping[str, str]) -> Parsed:
@@ -26,10 +28,10 @@ def with_names(command: Command, parsed: Parsed, environ: Mapping[str, str]) -> 
     @cache
     def cluster() -> tuple[str, str]:
         # Without the token, whose file may be a pipe that can be read only once.
-        answer = API(parsed, environ, with_token=False).call(_FAILURE, "GET", "/v1/connect/ca/roots")
+        answer = API(parsed, environ, with_token=False).send(_CHECK, routes.GET_CA_ROOTS)
         if not (datacenter := answer.headers.get("X-Caserver-Datacenter")):
-            raise CommandFailed(f"{_FAILURE}: this server does not name its datacenter; give the name of the service")
-        return answer.json()["TrustDomain"], datacenter
+            raise ActionFailed(_CHECK, "this server does not name its datacenter; give the name of the service")
+        return routes.GET_CA_ROOTS.decode(answer)["TrustDomain"], datacenter
 
     def name(kind: Kind | None, text: str) -> str:
         if kind not in (Kind.SERVICE, Kind.IDENTITY) or not is_spiffe_id(text):
@@ -40,7 +42,7 @@ def with_names(command: Command, parsed: Parsed, environ: Mapping[str, str]) -> 
             datacenter = named_service(text).datacenter
             return service_in(text, *cluster()) + (f":{datacenter}" if kind is Kind.IDENTITY else "")
         except InvalidRequest as exc:
-            raise CommandFailed(f"{_FAILURE}: {exc.detail}") from None
+            raise ActionFailed(_CHECK, exc.detail) from None
 
     given = dict(parsed.given)
     for flag in flags:

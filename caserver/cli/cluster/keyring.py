@@ -14,8 +14,8 @@ from caserver.cli.files.out_files import output_file
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed
 from caserver.cli.printers.output import complain, format_flag, show, table
-from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import command_name, translated
 from caserver.client.authorities import Authorities
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.pem import certificates

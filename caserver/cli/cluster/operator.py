@@ -15,8 +15,8 @@ from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed,
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn_of_even_servers
-from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.references import command_name, translated
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note

@@ -12,7 +12,7 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, Parsed
 from caserver.cli.printers.output import format_flag, show, table
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.client import UnexpectedResponse
 
 if TYPE_CHECKING:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import sys
 
-from caserver.cli.printers.causes import for_people
-from caserver.cli.printers.printer import printer
-from caserver.cli.printers.references import resolved, translated
+from caserver.cli.wording.causes import after, capitalized, lacks_only_a_leader
+from caserver.cli.wording.printer import printer
+from caserver.cli.wording.references import command_name, resolved, translated
 from caserver.client.client import ClientError
 
 
 class Phrase:
     """A part of an error that the releases may word differently; ``cli.released.phrases`` then has that wording."""
 
-    is_dispensable = False  # it says nothing new if the command could not reach a server
-    may_be_unknown = False  # the servers answer alike if they do not know its object, or the caller's token
+    is_dispensable = False
+    may_be_unknown = False
 
     def __init__(self, template: str, /, **values: object) -> None:
         """``template`` is a literal for ``str.format``."""
@@ -65,7 +65,7 @@ class CommandFailed(Failure):
 class ActionFailed(CommandFailed):
     """An action failed because of an exception, or for a reason that the command states."""
 
-    def __init__(self, action: Phrase | str, cause: Exception | Phrase | str) -> None:
+    def __init__(self, action: Phrase | None, cause: Exception | Phrase | str) -> None:
         super().__init__(action, cause)
         self.action = action
         self.cause = cause
@@ -76,10 +76,30 @@ class ActionFailed(CommandFailed):
         return worded(self.cause, self.action)
 
 
-def worded(cause: Exception | Phrase | str, action: Phrase | str = "") -> str:
+def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str:
     """Return a cause as a part of a message. A failed request has its remedy on a second line."""
-    start = f"{action}: " if action else ""
     if not isinstance(cause, ClientError):
-        return for_people(f"{start}{cause}")
-    remedy = cause.remedy or ("find out why: caserver connect ca doctor" if "(No cluster leader)" in str(cause) else "")
-    return translated(for_people(f"{start}{cause}" + (f"\n{remedy[0].upper()}{remedy[1:]}" if remedy else "")))
+        return after(action, _text_of(cause))
+    wording = printer().failed_request(cause, action)
+    lines = [wording.start + translated(wording.sentence)]
+    if wording.remedy:
+        lines.append(translated(capitalized(wording.remedy)))
+    elif lacks_only_a_leader(cause):
+        lines.append(f"Find out why: {command_name('doctor')}")
+    return "\n".join(lines)
+
+
+def in_one_line(error: ClientError) -> str:
+    """Return why a request has failed, without a remedy."""
+    wording = printer().failed_request(error, None)
+    return " ".join((wording.start + translated(wording.sentence)).split())
+
+
+def _text_of(cause: Exception | Phrase | str) -> str:
+    if isinstance(cause, Failure):
+        return cause.message
+    if isinstance(cause, OSError):  # it names a file, and no command
+        return printer().exception(cause)
+    if isinstance(cause, Exception):
+        return translated(printer().exception(cause))
+    return str(cause)

@@ -9,10 +9,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
-from caserver.cli.frame.failures import CommandFailed as CommandFailed  # noqa: PLC0414
-from caserver.cli.frame.failures import UsageError as UsageError  # noqa: PLC0414
-from caserver.cli.frame.style import is_released
-from caserver.cli.printers.references import resolved
+from caserver.cli.frame.failures import CommandFailed as CommandFailed  # noqa: PLC0414 - commands import it with their flags
+from caserver.cli.frame.failures import Phrase
+from caserver.cli.frame.failures import UsageError as UsageError  # noqa: PLC0414 - commands import it with their flags
+from caserver.cli.wording.references import resolved
+from caserver.commands import CASERVER_FIRST
 from caserver.common.text import values
 from caserver.common.text.fields import DURATION_REMEDY, go_duration
 from caserver.common.text.quoting import printable
@@ -21,20 +22,6 @@ from caserver.common.text.values import Kind as Kind  # noqa: PLC0414 - commands
 
 _WIDTH = 74
 _ONLY_FLAGS = ("[options]", "")  # as the usage
-# Last words of the commands that only warn of an argument without a meaning: scripts pass one, as in `-stale true`.
-_HARMLESS = {
-    "get-config",
-    "info",
-    "keygen",
-    "list",
-    "list-peers",
-    "members",
-    "read",
-    "reload",
-    "roots",
-    "status",
-    "version",
-}
 # Words that people type after a command out of habit. They are rarely the name of a service, a host or a file.
 _VERBS = frozenset(
     [
@@ -90,7 +77,7 @@ class Flag:
     list_of: str = ""  # the flag whose list the values join, to keep the order of both
     key: str = ""  # the dotted key of the configuration that the flag sets
     kind: Kind | None = None  # None only for a switch, and with ``choices``
-    is_released: bool = True  # False: only the short name of the command has this flag
+    needs_short_name: bool = False  # the long spelling of the command lacks this flag
 
 
 DRY_RUN = Flag("dry-run", "Only show what would happen.", takes=Takes.NOTHING)
@@ -105,6 +92,7 @@ class Parsed:
     help_wanted: bool = False
     warnings: Sequence[str] = ()
     overridden: Sequence[Flag] = ()  # flags of which a later value has replaced an earlier one
+    token_variables: Sequence[str] = CASERVER_FIRST  # from the row of the command
 
     def text(self, name: str) -> str:
         """Return the value of a flag; empty if it is missing."""
@@ -197,11 +185,16 @@ class Command:
         example = self.example.replace(f"caserver {self.words}", f"caserver {released}", 1)
         if self.subject and self.subject.flags:
             example = re.sub(rf"(?<=caserver {released} )(?=\w)", f"-{self.subject.flags[0]}=", example)
-        flags = [(title, [each for each in group if each.is_released]) for title, group in self.flags]
+        flags = [(title, [each for each in group if not each.needs_short_name]) for title, group in self.flags]
         return replace(self, words=released, example=example, flags=[each for each in flags if each[1]], subject=None)
 
-    def parse(self, arguments: Sequence[str]) -> Parsed:
-        """Parse and read the words after the command, and print warnings; UsageError, with Go's message where it has one."""
+    def parse(
+        self, arguments: Sequence[str], *, may_ignore: Callable[[Sequence[str]], bool] = lambda _: False
+    ) -> Parsed:
+        """Parse and read the words after the command, and print warnings; UsageError.
+
+        ``may_ignore`` says whether stray arguments cause only a warning.
+        """
         flags = [flag for _, group in self.flags for flag in group]
         parsed = parse(arguments, flags)
         _check_durations(parsed, flags)
@@ -210,8 +203,7 @@ class Command:
             parsed.arguments and not self.subject and self.usage in _ONLY_FLAGS
         ):  # perhaps a flag without its dash: `rotate dry-run`
             fault = f"unexpected argument {_quoted(parsed.arguments[0])}; flags begin with a dash"
-            is_harmless = self.words.split()[-1] in _HARMLESS or set(parsed.arguments) == {"true"}  # `-local true`
-            if not (is_harmless and is_released()):
+            if not may_ignore(parsed.arguments):
                 raise UsageError(fault)
             warnings.append(f"ignored the {fault}")
         with _reading("argument", warnings) as warn:
@@ -285,7 +277,7 @@ def parse(arguments: Sequence[str], flags: Sequence[Flag]) -> Parsed:
             continue
         if not equals:
             if not waiting:
-                raise UsageError(f"flag needs an argument: -{name}")
+                raise UsageError(Phrase("The flag -{flag} needs a value", flag=name))
             value = waiting.pop(0)
         _add(found, flag, value)
     defaults = {flag.name: flag.choices[0] for flag in flags if flag.choices}
@@ -341,13 +333,13 @@ def _check_path(flag: Flag, value: str) -> None:
         raise UsageError(f"-{flag.name}: {exc.strerror}; {exc.remedy}") from None
 
 
-def _unknown(word: str, name: str, known: Mapping[str, Flag]) -> str:
+def _unknown(word: str, name: str, known: Mapping[str, Flag]) -> Phrase | str:
     if content_kind(word.partition("=")[0]):  # PEM begins with a dash
         return f"unexpected argument {_quoted(word)}; give the path of a file, not its content"
     import difflib  # noqa: PLC0415 - loads slowly, and only a mistake needs it
 
     near = difflib.get_close_matches(name, known, n=1)
-    return f"flag provided but not defined: -{name}" + (f" (did you mean -{near[0]}?)" if near else "")
+    return Phrase("Unknown flag -{flag}{hint}", flag=name, hint=f" (did you mean -{near[0]}?)" if near else "")
 
 
 def _boolean(name: str, value: str) -> bool:
@@ -356,7 +348,7 @@ def _boolean(name: str, value: str) -> bool:
         return True
     if value in ("0", "f", "F", "false", "FALSE", "False"):
         return False
-    raise UsageError(f'invalid boolean value "{value}" for -{name}: parse error')
+    raise UsageError(Phrase('invalid value "{value}" for -{flag}: use true or false', value=value, flag=name))
 
 
 def _flag_help(flag: Flag) -> str:

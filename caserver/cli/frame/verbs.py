@@ -1,4 +1,4 @@
-"""Finds commands in the table of ``caserver.commands``, and loads only the module of the one that is used."""
+"""The dispatcher's lookup: finds the command of a spelling in ``caserver.commands``, and loads only its module."""
 
 from __future__ import annotations
 

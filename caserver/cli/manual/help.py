@@ -15,7 +15,7 @@ from pathlib import Path
 from caserver.cli.frame.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.frame.verbs import ROW_OF
 from caserver.cli.manual.overview import GROUPS, command_help, group_help
-from caserver.cli.printers.output import emit, table
+from caserver.cli.printers.output import say, table
 from caserver.cli.printers.streams import writing_output
 from caserver.common.text.fields import nearest
 
@@ -161,11 +161,11 @@ def _help(parsed: Parsed, _: Mapping[str, str]) -> int:
     import pydoc  # noqa: PLC0415 - as above
 
     if (name := " ".join(parsed.arguments)).partition("/")[0] in ("deploy", "configs"):
-        emit(_shipped(name))
+        say(_shipped(name))
         return 0
     page = "-".join(parsed.arguments).lower() or _INDEX
     if page not in _files() and (name in ROW_OF or name in GROUPS):
-        emit(command_help(name) if name in ROW_OF else group_help(name))
+        say(command_help(name) if name in ROW_OF else group_help(name))
         return 0
     markdown = _markdown(page)
     width = min(WIDTH_MAX, shutil.get_terminal_size().columns)

@@ -24,7 +24,7 @@ class _RemembersRefusals(API):
 
     def send(
         self,
-        failure: Phrase | str,
+        failure: Phrase | None,
         route: Endpoint[object, BodyT],
         *,
         query: Mapping[str, str] | None = None,

@@ -11,7 +11,7 @@ import re
 from enum import IntEnum
 from typing import TextIO
 
-from caserver.cli.frame.style import is_interactive, uses_names
+from caserver.cli.wording.printer import printer
 
 _WORD = os.urandom(8).hex()
 _MARK = re.compile(rf"<{_WORD}:(\d+)>")
@@ -28,7 +28,7 @@ class Colour(IntEnum):
 
 def paint(text: str, colour: Colour) -> str:
     """Return a text that ``say`` and ``complain`` print in colour, if their stream allows that. It fits into a ``table``."""
-    return f"<{_WORD}:{colour.value}>{text}<{_WORD}:0>" if text and uses_names() else text
+    return text and printer().painted(text, f"<{_WORD}:{colour.value}>{text}<{_WORD}:0>")
 
 
 def plain(text: str) -> str:
@@ -43,4 +43,4 @@ def padded(text: str, width: int) -> str:
 
 def rendered(text: str, stream: TextIO) -> str:
     """Return an escaped text as it is written to ``stream``."""
-    return _MARK.sub("\x1b[\\1m" if is_interactive(stream) else "", text) if _WORD in text else text
+    return _MARK.sub("\x1b[\\1m" if printer().can_draw_on(stream) else "", text) if _WORD in text else text

@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from caserver.cli.frame.flags import Flag, Parsed, Takes
 from caserver.cli.printers.colour import plain
-from caserver.cli.printers.output import DocumentT, emit, escaped, say, table
-from caserver.cli.printers.printer import printer
-from caserver.cli.printers.references import resolved
+from caserver.cli.printers.output import DocumentT, escaped, say, table
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.printer import printer
+from caserver.cli.wording.references import resolved
 
-DETAILED = Flag("detailed", "Show all details, in several lines for each item.", Takes.NOTHING, is_released=False)
+DETAILED = Flag("detailed", "Show all details, in several lines for each item.", Takes.NOTHING, needs_short_name=True)
 SHORT_ID = 8  # characters of a UUID
 _WIDTH = 100
 _CUT_MIN = 20  # characters that a shortened column keeps
@@ -46,7 +46,7 @@ def _show_lines(parsed: Parsed, listing: Listing, in_full: Callable[[], None]) -
     if listing.rows and (parsed.switch(DETAILED.name) or parsed.switch("meta")):
         return in_full()
     if listing.rows:
-        emit(table(_fitted(listing)))
+        say(table(_fitted(listing)))
     else:
         say(listing.empty)
     return say("\n" + "\n".join(listing.notes)) if listing.notes else None

@@ -9,14 +9,14 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, TextIO, TypeVar, cast
+from typing import TYPE_CHECKING, TextIO, TypeVar, cast
 
 from caserver.cli.frame.flags import Flag, Parsed
-from caserver.cli.frame.style import is_released, respelled
 from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.printers.progress import write_above
-from caserver.cli.printers.references import resolved, translated
 from caserver.cli.printers.streams import flush
+from caserver.cli.wording.printer import printer
+from caserver.cli.wording.references import resolved, translated
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
 def say(text: str) -> None:
-    """Print a message to standard output, ending the line."""
-    emit(respelled(text, sys.stdout))
+    """Print to standard output, ending the line."""
+    _write(text, sys.stdout)
 
 
 def say_now(text: str) -> None:
@@ -41,14 +41,9 @@ def say_now(text: str) -> None:
     flush()
 
 
-def emit(text: str) -> None:
-    """Print data to standard output, ending the line. Unlike in a message, every word stays as it is."""
-    _write(text, sys.stdout)
-
-
 def complain(text: str) -> None:
     """Print to standard error, ending the line."""
-    _write(respelled(text, sys.stderr), sys.stderr)
+    _write(text, sys.stderr)
 
 
 def _write(text: str, stream: TextIO) -> None:
@@ -57,13 +52,14 @@ def _write(text: str, stream: TextIO) -> None:
 
 def warning(text: str) -> str:
     """Return the line of a warning."""
-    return f"{'Warning:' if is_released() else paint('Warning:', Colour.WARNING)} {text}"
+    label = printer().warning_label("Warning:", paint("Warning:", Colour.WARNING))
+    return f"{label} {text}"
 
 
 def warn(warnings: list[str]) -> None:
     """Print the warnings of a server."""
-    for each in escaped(warnings):
-        complain(warning(each))
+    for sentence in escaped(warnings):
+        complain(warning(translated(sentence)))
 
 
 def format_flag(*formats: str) -> Flag:
@@ -74,26 +70,30 @@ def format_flag(*formats: str) -> Flag:
 def show(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
     """Print a document: as JSON with ``-format=json``, otherwise as text."""
     if parsed.text("format") == "json":
-        emit(as_json(document))
+        say(as_json(document))
     else:
         say(as_text(escaped(document)))
 
 
-def with_short_remedies(document: Any) -> Any:
+def with_short_remedies(document: DocumentT) -> DocumentT:
     """Return an answer whose remedies and actions name commands as the user does. Other members may hold users' data."""
+    return cast("DocumentT", _with_short_remedies(document))
+
+
+def _with_short_remedies(document: object) -> object:
     if isinstance(document, list):
-        return [with_short_remedies(each) for each in document]
+        return [_with_short_remedies(item) for item in document]
     if not isinstance(document, dict):
         return document
     return {
-        key: translated(value) if key in ("Remedy", "Action") else with_short_remedies(value)
+        key: translated(value) if key in ("Remedy", "Action") else _with_short_remedies(value)
         for key, value in document.items()
     }
 
 
 def listed_faults(heading: str, exc: InvalidConfig) -> str:
     """Return the faults of a configuration below a heading, one a line."""
-    return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())
+    return heading + "".join(f"\n    {line}".rstrip(" ") for line in translated(exc.detail).splitlines())
 
 
 def escaped(document: DocumentT) -> DocumentT:

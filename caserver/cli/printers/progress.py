@@ -8,10 +8,10 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TextIO
 
-from caserver.cli.frame.style import is_interactive, respelled
 from caserver.cli.printers.colour import rendered
-from caserver.cli.printers.references import resolved
 from caserver.cli.printers.streams import write
+from caserver.cli.wording.printer import printer
+from caserver.cli.wording.references import resolved
 from caserver.common.text.quoting import printable
 
 _NO_WRAP, _WRAP = "\x1b[?7l", "\x1b[?7h"  # a line that the terminal has wrapped could not be erased
@@ -53,7 +53,7 @@ def update(text: str, *, line: str | None = None) -> None:
     if (display := _DISPLAY.get()) is None:
         return
     stream, line = display.stream, text if line is None else line
-    if is_interactive(stream):
+    if printer().can_draw_on(stream):
         lines = text.splitlines()[: max(1, size_of(stream).lines - 1)]
         display.draw([_shown(each, stream) for each in lines])
     elif line not in ("", display.printed):
@@ -70,7 +70,7 @@ def size_of(stream: TextIO) -> os.terminal_size:
 
 
 def _shown(line: str, stream: TextIO) -> str:
-    return rendered(printable(resolved(respelled(line, stream), stream)), stream)
+    return rendered(printable(resolved(line, stream)), stream)
 
 
 def write_above(text: str, stream: TextIO) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from caserver.cli.frame.flags import Flag, Parsed
-from caserver.cli.printers.output import DocumentT, as_json, complain, emit, escaped, say
-from caserver.cli.printers.printer import printer
+from caserver.cli.printers.output import DocumentT, as_json, complain, escaped, say
+from caserver.cli.wording.printer import printer
 
 HERE, ADMIN_SHELL = "this machine", "admin shell"
 # The flag of the commands that set up a machine.
@@ -21,9 +21,9 @@ SETUP_FORMAT = Flag(
 def show_data(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
     """Like ``output.show``, for a document with text from users: commands in that text keep their spelling."""
     if parsed.text("format") == "json":
-        return emit(as_json(document))
+        return say(as_json(document))
     text = as_text(escaped(document))
-    return emit(printer().data(text))
+    return say(printer().data(text))
 
 
 def narrate(parsed: Parsed, text: str) -> None:
@@ -34,7 +34,7 @@ def narrate(parsed: Parsed, text: str) -> None:
 def conclude(parsed: Parsed, document: object) -> None:
     """Print the result if the user has asked for JSON. The text was printed step by step, with ``narrate``."""
     if parsed.text("format") == "json":
-        emit(as_json(document))
+        say(as_json(document))
 
 
 def next_command(place: str, command: str) -> dict[str, str]:

@@ -16,8 +16,8 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.frame.garbage import loading
 from caserver.cli.printers.output import format_flag, show
-from caserver.cli.printers.references import translated
 from caserver.cli.programs.server_flags import SERVER_FLAGS
+from caserver.cli.wording.references import translated
 from caserver.common.former_sentences.notes import note_of
 from caserver.common.note_codes import NoteCode
 

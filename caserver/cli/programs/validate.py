@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from caserver.cli.calls.api import client_settings
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, listed_faults, show
-from caserver.cli.printers.references import translated
 from caserver.cli.printers.results import conclude
 from caserver.cli.programs.server_config import load
+from caserver.cli.wording.references import translated
 from caserver.common.settings.sources import Keys, gather
 from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import read_settings

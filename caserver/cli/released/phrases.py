@@ -23,7 +23,6 @@ PHRASES = {
     "Cannot delete the join token": "Failed to delete the join token",
     "Cannot delete the management token {name}": "Error deleting the management token {name}",
     "Cannot delete token": "Error destroying token",
-    'Cannot delete {kind} "{name}"': 'Error deleting {kind} "{name}"',
     "Cannot disable ACLs": "Failed to disable ACLs",
     "Cannot enable ACLs": "Failed to enable ACLs",
     "Cannot find the binding rule": "Error determining binding rule ID",
@@ -31,8 +30,6 @@ PHRASES = {
     "Cannot find the policy": "Error determining policy ID",
     "Cannot find the token": "Error determining token ID",
     "Cannot finish the upgrade": "Error finishing the upgrade",
-    "Cannot get peers": "Error getting peers",
-    "Cannot get peers: Failed to retrieve raft configuration": "Error getting peers: Failed to retrieve raft configuration",
     "Cannot get the leaf certificate": "Error getting the leaf certificate",
     "Cannot get the machine string": "Failed to get the machine string",
     "Cannot get the token": "Error getting the token",
@@ -41,7 +38,6 @@ PHRASES = {
     "Cannot list the servers": "Error listing the servers",
     "Cannot list the services": "Error listing the services",
     "Cannot load the bearer token": "Error loading the bearer token",
-    "Cannot load {what}": "Error loading {what}",
     "Cannot load {what}: {reason}": "Error loading {what}: Failed to read file: {reason}",
     "Cannot log in": "Error logging in",
     "Cannot open the backup": "Error opening snapshot file",
@@ -94,7 +90,6 @@ PHRASES = {
     'Cannot read token "{accessor_id}"': 'Error reading token "{accessor_id}"',
     'Cannot read {kind} "{name}"': 'Error reading {kind} "{name}"',
     "Cannot read {path}": "Error reading {path}",
-    "Cannot read {what}": "Error reading {what}",
     "Cannot reload": "Error reloading",
     "Cannot remove peer": "Error removing peer",
     "Cannot remove the partner": "Error removing the partner",
@@ -116,6 +111,10 @@ PHRASES = {
     "Cannot write the token to {sink}": "Error writing the token to {sink}",
     "Cannot write {name}": "Error writing {name}",
     # The command line
+    "Cannot load token file {file}": "Error loading token file {file}",
+    "Unknown flag -{flag}{hint}": "flag provided but not defined: -{flag}{hint}",
+    'invalid value "{value}" for -{flag}: use true or false': 'invalid boolean value "{value}" for -{flag}: parse error',
+    "The flag -{flag} needs a value": "flag needs an argument: -{flag}",
     "A token needs permissions: give -policy-name, -policy-id or -service-identity": (
         "Cannot create a token without specifying -policy-name, -policy-id, or -service-identity at least once"
     ),

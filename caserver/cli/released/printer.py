@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TextIO
 
-from caserver.cli.printers.printer import Printer
 from caserver.cli.released.phrases import PHRASES, PHRASES_OF
+from caserver.cli.wording.causes import Attempt, Wording, after
+from caserver.cli.wording.printer import Printer
+from caserver.client.failures import ClientError, ConnectionFailed, UnexpectedResponse
 
 # ruff: noqa: D102 - the methods are those of Printer
 
@@ -27,6 +29,32 @@ class FrozenPrinter(Printer):
     def phrase(self, template: str) -> str:
         return self._phrases.get(template, template)
 
+    def failed_request(self, error: ClientError, action: Attempt | None) -> Wording:
+        if isinstance(error, UnexpectedResponse):
+            return Wording(after(action, ""), str(error), error.remedy)
+        return Wording(after(action, str(error)), remedy=error.remedy)
+
+    def most_telling(self, errors: Sequence[ClientError]) -> ClientError:
+        return max(errors, key=lambda error: not isinstance(error, ConnectionFailed))
+
+    def exception(self, error: Exception) -> str:
+        return str(error)
+
+    def usage(self, words: str, synopsis: str, example: str) -> str:
+        return super().usage(words, synopsis, "")
+
+    def unparsed(self, fault: str, usage: str) -> str:
+        return f"{fault}\n{usage}\nFailed to parse args: {fault}"
+
+    def painted(self, text: str, coloured: str) -> str:
+        return text
+
+    def warning_label(self, text: str, coloured: str) -> str:
+        return text
+
+    def can_draw_on(self, stream: TextIO) -> bool:
+        return False
+
     def show_list(self, in_full: Callable[[], None], in_lines: Callable[[], None]) -> None:
         in_full()
 
@@ -36,6 +64,9 @@ class FrozenPrinter(Printer):
 
 class KeptNamePrinter(FrozenPrinter):
     """For a name that was always short, such as `init`. A terminal gets short names and colour; a script gets neither."""
+
+    painted = Printer.painted
+    can_draw_on = Printer.can_draw_on
 
     def command(self, name: str, released: str, stream: TextIO) -> str:
         return Printer.command(self, name, released, stream) if stream.isatty() else released

@@ -18,7 +18,6 @@ from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import (
-    emit,
     escaped,
     left,
     say,
@@ -63,7 +62,7 @@ def watch(api: API, pause: Callable[[float], None], *, as_json: bool = False) ->
 
 
 def _show_json(status: CAStatus, _now: datetime | None, shown: str) -> str:
-    emit(json.dumps(status))
+    say(json.dumps(status))
     return shown
 
 

@@ -32,13 +32,13 @@ from caserver.cli.frame.failures import Action, worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.printers.output import complain
-from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import conclude, narrate
 from caserver.cli.printers.streams import flush
 from caserver.cli.programs.server_config import load
 from caserver.cli.secret.waits import WaitPrinter
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import opening_fault, require_started
+from caserver.cli.wording.references import command_name, translated
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.client.servers import is_outage
 from caserver.common.environment import SystemEntropy

@@ -33,7 +33,6 @@ from caserver.cli.files.secret_files import key_ids, text_of
 from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Kind, Parsed, UsageError
 from caserver.cli.printers.output import complain
-from caserver.cli.printers.references import translated
 from caserver.cli.printers.results import ADMIN_SHELL, HERE, next_command
 from caserver.cli.programs.server_config import load
 from caserver.cli.programs.workload import MACHINE_FLAGS
@@ -48,6 +47,7 @@ from caserver.cli.setup.install_wait import wait_for_cluster
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import Machine, unit_word
 from caserver.cli.setup.seal_unit import plan_seal
+from caserver.cli.wording.references import translated
 from caserver.client import ClientError, ClientSettings
 from caserver.client.join_file import read_invitation
 from caserver.common.join_string import Invitation, parse_invitation

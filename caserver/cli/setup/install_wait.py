@@ -10,7 +10,7 @@ from caserver.cli.files.secret_files import to_plain
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import STARTING, pause
 from caserver.cli.printers.output import complain, say
-from caserver.cli.printers.references import translated
+from caserver.cli.wording.references import translated
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.environment import SystemClock
 from caserver.common.text.quoting import printable

@@ -17,9 +17,9 @@ from caserver.cli.files.out_files import warn_of_file
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.manual.help import SHIPPED
 from caserver.cli.printers.output import complain
-from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import HERE, conclude, narrate, next_command
 from caserver.cli.printers.streams import flush
+from caserver.cli.wording.references import command_name
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
 

@@ -15,10 +15,10 @@ from pathlib import Path, PurePath
 from caserver.cli.files import places
 from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
-from caserver.cli.printers.references import command_name
 from caserver.cli.printers.results import ADMIN_SHELL, next_command
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import PROGRAM, Machine
+from caserver.cli.wording.references import command_name
 from caserver.common.files import DRAFT, KEPT
 from caserver.server.raft.storage.file_names import LOCK_FILE
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain, show
-from caserver.cli.printers.references import command_name
 from caserver.cli.programs.server_config import load
+from caserver.cli.wording.references import command_name
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
 from caserver.server.config.acl_settings import ACLSettings

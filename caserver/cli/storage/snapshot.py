@@ -18,10 +18,10 @@ from caserver.cli.files.out_files import is_stream, output_file
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes, options
 from caserver.cli.frame.waiting import local_time
-from caserver.cli.printers.output import as_json, complain, emit, format_flag, table
-from caserver.cli.printers.references import translated
+from caserver.cli.printers.output import as_json, complain, format_flag, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
+from caserver.cli.wording.references import translated
 from caserver.errors import InvalidArchive
 from caserver.pki.checks import Check, as_documents
 from caserver.server.node.archive import Meta, read_meta
@@ -87,7 +87,7 @@ def print_saved(parsed: Parsed, saved: Saved, as_text: Callable[[Saved], str]) -
         text = as_json(facts | ({"Checks": as_documents(saved.checks)} if saved.checks else {}))
     else:
         text = as_text(saved)
-    (complain if is_stream(saved.file) else emit)(text)  # standard output may have the snapshot
+    (complain if is_stream(saved.file) else say)(text)  # standard output may have the snapshot
     for check in saved.checks:
         if check.remedy:
             complain(f"Warning: {check.result}\n{check.remedy[0].upper()}{check.remedy[1:]}")

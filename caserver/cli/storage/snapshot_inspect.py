@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, table
-from caserver.cli.printers.references import command_name, translated
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
+from caserver.cli.wording.references import command_name, translated
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive
 from caserver.server.imports.consul.records import Records

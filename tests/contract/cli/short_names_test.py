@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 import os
 import shlex
@@ -17,9 +16,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from caserver.cli import main
-from caserver.cli.frame.style import respelled, styled
-from caserver.cli.printers.causes import for_people
-from caserver.client import Client, ClientError, ClientSettings
+from caserver.cli.frame.failures import Action, Phrase, worded
+from caserver.cli.wording.printer import Printer, printing_with
+from caserver.cli.wording.references import resolved, translated
+from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.commands import with_short_names
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
@@ -200,8 +200,8 @@ def test_without_a_server_the_error_says_how_to_get_one(capsys: Capture) -> None
             Client(ClientSettings(address)).roots()
 
     assert capsys.readouterr().err.startswith(f"No server answers at http://{address}: connection refused\nCheck that")
-    with styled({}, uses_names=True, is_released=False):  # a server may run at the default address of this machine
-        text = for_people(f"Error querying CA roots: {raised.value}\nRemedy".replace(address, "127.0.0.1:8500"))
+    raised.value.values |= {"address": "http://127.0.0.1:8500"}  # a server may run there on this machine
+    text = worded(raised.value, Action("read CA roots"))
     assert text.startswith("No server answers at the default address")
     assert "admin.env" in text
     assert "caserver server -dev" in text
@@ -340,23 +340,23 @@ async def test_review_translates_its_headings_but_not_the_text_of_users(capsys: 
 
 @pytest.mark.parametrize("name", ["secrets/CONSUL_CACERT", "CONSUL_CACERT.pem", "CONSUL_CACERT/ca", "my-CONSUL_CACERT"])
 def test_a_file_that_is_named_like_a_variable_keeps_its_name(name: str) -> None:
-    with styled({}, uses_names=True, is_released=False):
-        text = respelled(f"cannot read {name}; set CONSUL_CACERT.", io.StringIO())
+    text = resolved(translated(f"cannot read {name}; set CONSUL_CACERT."))
 
     assert text == f"cannot read {name}; set CASERVER_CACERT."
 
 
 def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
-    with styled({}, uses_names=True, is_released=False):
-        text = for_people("Unexpected response code: 400 (a (b)\nc)\nAsk the leader (ca1) again")
+    error = UnexpectedResponse(400, "a (b)\nc")
+    error.remedy = "ask the leader (ca1) again"
+    text = worded(error)
 
     assert text == "a (b)\nc\nAsk the leader (ca1) again"
 
 
 @pytest.mark.parametrize(("also_set", "named"), [({}, "CONSUL"), ({"CASERVER_HTTP_TOKEN": "b"}, "CASERVER")])
 def test_a_message_names_the_variable_whose_value_is_used(also_set: dict[str, str], named: str) -> None:
-    with styled({"CONSUL_HTTP_TOKEN": "a", **also_set}, uses_names=True, is_released=False):
-        assert respelled("unset CONSUL_HTTP_TOKEN", io.StringIO()) == f"unset {named}_HTTP_TOKEN"
+    with printing_with(Printer({"CONSUL_HTTP_TOKEN": "a", **also_set})):
+        assert resolved(translated("unset CONSUL_HTTP_TOKEN")) == f"unset {named}_HTTP_TOKEN"
 
 
 async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) -> None:
@@ -380,8 +380,7 @@ def test_https_to_a_plain_port_is_not_blamed_on_the_ca(capsys: Capture) -> None:
 
 
 def test_an_error_of_the_system_is_shown_without_its_number() -> None:
-    with styled({}, uses_names=True, is_released=False):
-        text = for_people(f"Nothing was exported: {FileNotFoundError(2, 'No such file', 'a/b')}")
+    text = worded(FileNotFoundError(2, "No such file", "a/b"), Phrase("Nothing was exported"))
 
     assert text == "Nothing was exported: No such file: 'a/b'"
 

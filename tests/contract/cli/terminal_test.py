@@ -5,29 +5,31 @@ from contextlib import redirect_stderr, redirect_stdout, suppress
 
 import pytest
 
-from caserver.cli.frame.style import styled
 from caserver.cli.printers import progress
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import complain, say, table
+from caserver.cli.released.printer import FrozenPrinter, KeptNamePrinter
+from caserver.cli.wording.printer import Printer, printing_with
 from tests.testkit.doubles.screen import screen
 
 
 def short(**environ):
-    return styled(environ, uses_names=True, is_released=False)
+    return printing_with(Printer(environ))
 
 
 @pytest.mark.parametrize(
-    ("environ", "uses_names", "shown"),
+    ("environ", "printer", "shown"),
     [
-        ({}, True, "\x1b[31mFAIL\x1b[0m\n"),
-        ({"NO_COLOR": ""}, True, "\x1b[31mFAIL\x1b[0m\n"),
-        ({"NO_COLOR": "1"}, True, "FAIL\n"),
-        ({"TERM": "dumb"}, True, "FAIL\n"),
-        ({}, False, "FAIL\n"),
+        ({}, Printer, "\x1b[31mFAIL\x1b[0m\n"),
+        ({"NO_COLOR": ""}, Printer, "\x1b[31mFAIL\x1b[0m\n"),
+        ({"NO_COLOR": "1"}, Printer, "FAIL\n"),
+        ({"TERM": "dumb"}, Printer, "FAIL\n"),
+        ({}, KeptNamePrinter, "\x1b[31mFAIL\x1b[0m\n"),
+        ({}, FrozenPrinter, "FAIL\n"),
     ],
 )
-def test_only_the_terminal_of_a_short_name_gets_colour(environ, uses_names, shown):
-    style = styled(environ, uses_names=uses_names, is_released=not uses_names)
+def test_only_the_terminal_of_a_short_name_gets_colour(environ, printer, shown):
+    style = printing_with(printer(environ))
     with screen() as terminal, redirect_stdout(terminal.stream), redirect_stderr(io.StringIO()) as pipe, style:
         say(paint("FAIL", Colour.BAD))
         complain(paint("FAIL", Colour.BAD))

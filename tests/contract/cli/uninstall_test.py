@@ -9,8 +9,8 @@ import pytest
 
 from caserver.cli import main
 from caserver.cli.frame.flags import CommandFailed, UsageError
-from caserver.cli.printers.printer import printing_with
 from caserver.cli.released.printer import KeptNamePrinter
+from caserver.cli.wording.printer import printing_with
 from tests.testkit.cli import installing
 from tests.testkit.cli.installing import AGENT, SECRET, STORED, UNIT, WEB, WORKLOAD, edit, left, reported
 

@@ -7,10 +7,10 @@ from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_texts import RevocationPrinter
 from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.printers.colour import plain
-from caserver.cli.printers.printer import printing_with
-from caserver.cli.printers.references import resolved
 from caserver.cli.released.printer import FrozenPrinter
 from caserver.cli.released.revoke import FrozenRevocationPrinter
+from caserver.cli.wording.printer import printing_with
+from caserver.cli.wording.references import resolved
 
 PLAIN = RevocationPrinter()
 FROZEN = FrozenRevocationPrinter()

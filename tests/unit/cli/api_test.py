@@ -35,3 +35,21 @@ def test_which_token_is_sent_and_what_is_said(flags, environ, sent, warning, tmp
     said = capsys.readouterr().err
     assert {token for *_, token in ca.asked} == {sent}
     assert (warning in said, bool(said)) == (True, bool(warning)), said
+
+
+@pytest.mark.parametrize("spelling", ["config", "connect ca get-config", "reload"])
+@pytest.mark.parametrize("file", ["CASERVER_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"])
+@pytest.mark.parametrize("text", ["CASERVER_HTTP_TOKEN", "CONSUL_HTTP_TOKEN"])
+def test_the_warning_names_the_variables_that_are_set(spelling, file, text, tmp_path, capsys):
+    (tmp_path / "token").write_text("of-file")
+    with serving(ca := FakeCA()) as address:
+        main(spelling.split(), {"CONSUL_HTTP_ADDR": address, file: str(tmp_path / "token"), text: "of-text"})
+
+    said = capsys.readouterr().err
+    sent = {token for *_, token in ca.asked}
+    if (spelling, file, text) == ("config", "CONSUL_HTTP_TOKEN_FILE", "CASERVER_HTTP_TOKEN"):
+        assert sent == {"of-text"}
+        assert "Warning" not in said
+    else:
+        assert sent == {"of-file"}
+        assert f"Warning: {text} is ignored, because {file} is set; unset one of them\n" in said

@@ -6,6 +6,8 @@ import pytest
 
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed, Flag, Takes, UsageError, parse
+from caserver.cli.released.printer import FrozenPrinter
+from caserver.cli.wording.printer import printing_with
 from caserver.client import ClientError
 from tests.testkit.doubles.scripted import scripted_server
 
@@ -89,7 +91,8 @@ def test_errors_have_the_texts_of_go(words: list[str], message: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse(words, FLAGS)
 
-    assert str(caught.value) == message
+    with printing_with(FrozenPrinter({})):
+        assert str(caught.value) == message
 
 
 def test_a_flag_with_choices_has_a_default_and_refuses_other_values() -> None:
@@ -113,12 +116,15 @@ def test_a_refused_call_fails_with_the_text_of_the_command() -> None:
         server.answers("no", 500)
         api = API(parse([f"-http-addr={server.address}"], FLAGS), {})
 
-        with pytest.raises(CommandFailed, match=r"Error reading a: Unexpected response code: 500 \(no\)"):
+        with (
+            printing_with(FrozenPrinter({})),
+            pytest.raises(CommandFailed, match=r"Error reading a: Unexpected response code: 500 \(no\)"),
+        ):
             api.get("Error reading a", "/v1/a")
 
 
 def test_an_unreadable_token_file_is_a_usage_error(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="Error loading token file"):
+    with printing_with(FrozenPrinter({})), pytest.raises(UsageError, match="Error loading token file"):
         API(parse([f"-token-file={tmp_path / 'none'}"], FLAGS), {})
 
 

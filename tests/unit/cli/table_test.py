@@ -30,8 +30,10 @@ def test_the_table_and_the_modules_have_the_same_commands() -> None:
     files = (each for each in top.rglob("*.py") if re.search(r"^COMMANDS\b", each.read_text(), re.MULTILINE))
     modules = (".".join(each.relative_to(top).with_suffix("").parts) for each in files)
     declared = [(each.words, module) for module in modules for each in import_module(f"caserver.cli.{module}").COMMANDS]
+    frozen = {(row.name, f"released.{row.frozen}") for row in ROWS if row.released and row.frozen}
 
-    assert sorted(declared) == sorted((row.name, row.module) for row in ROWS)
+    assert sorted(pair for pair in declared if pair not in frozen) == sorted((row.name, row.module) for row in ROWS)
+    assert {module for _, module in frozen} <= {module for _, module in declared}
 
 
 def test_every_example_parses() -> None:

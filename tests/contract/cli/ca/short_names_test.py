@@ -16,7 +16,7 @@ from caserver.cli import main
 from caserver.cli.ca.first_election import wait_for_first_election
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed, Parsed
-from caserver.cli.frame.style import styled
+from caserver.cli.wording.printer import Printer, printing_with
 from caserver.pki.certificates import key_id, load_certificate
 from tests.testkit.builders import mesh
 from tests.testkit.cli.older_revocations import DONE
@@ -282,7 +282,7 @@ def test_only_the_short_doctor_has_colour_and_a_verdict(server):
 
 
 def waited(address, pauses):
-    with styled({}, uses_names=True, is_released=False):
+    with printing_with(Printer({})):
         wait_for_first_election(API(Parsed({"http-addr": address}), {}), pauses.append, lambda: sum(pauses))
     return sum(pauses)
 

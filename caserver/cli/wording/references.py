@@ -12,7 +12,8 @@ import re
 import sys
 from typing import TextIO
 
-from caserver.cli.printers.printer import printer
+from caserver.cli.wording.causes import QUOTED
+from caserver.cli.wording.printer import printer
 from caserver.commands import ROWS, names_in_messages, spellings
 
 _KEY = str(int.from_bytes(os.urandom(8)))
@@ -30,9 +31,7 @@ _VARIABLES = (
     "HTTP_TOKEN_FILE",
     "TLS_SERVER_NAME",
 )
-# Not as a part of a path: files with secrets are often named after their variable.
-_VARIABLE = rf"(?<![\w/.-])CONSUL_({'|'.join(_VARIABLES)})(?![\w/-]|\.\w)"
-_QUOTED = r""""(?:[^"\\\n]|\\.)*+"|(?<!\w)'[^'\n]*+'(?!\w)"""
+_VARIABLE = f"CONSUL_({'|'.join(_VARIABLES)})"
 
 
 def command_name(name: str, *, last_words: int = 0) -> str:
@@ -63,7 +62,8 @@ def translated(sentence: str) -> str:
             return command_name(names[last], last_words=len(last.split()))
         return variable_name(variable) if variable else found[0]
 
-    return re.sub(f"{_QUOTED}|{spellings(present)}|{_VARIABLE}", reference, sentence)
+    # Not as a part of a path: files with secrets are often named after their variable.
+    return re.sub(rf"{QUOTED}|(?<![\w/.-])(?:{spellings(present)}|{_VARIABLE})(?![\w/-]|\.\w)", reference, sentence)
 
 
 def resolved(text: str, stream: TextIO | None = None) -> str:

@@ -1,0 +1,95 @@
+"""Only the dispatcher knows the spelling, and the frozen texts stay in their folder."""
+
+import ast
+import re
+from pathlib import Path
+from string import Formatter
+
+import caserver
+from caserver.cli.released.phrases import PHRASES, PHRASES_OF
+from caserver.cli.wording import references
+from caserver.commands import ROWS
+
+CLI = Path(caserver.__file__).parent / "cli"
+NODES = [
+    (file.relative_to(CLI).as_posix(), node)
+    for file in CLI.rglob("*.py")
+    for node in ast.walk(ast.parse(file.read_text()))
+]
+PLAIN = [(file, node) for file, node in NODES if not file.startswith("released/")]
+DISPATCHER = {"dispatch.py", "frame/verbs.py"}
+SPELLED_BY_HAND = {
+    "manual/overview.py",  # the help of the groups of long spellings
+    "wording/causes.py",  # a remedy in place of that of the client, and translated like it
+    "files/init_texts.py",  # admin.env sets the variables
+    "files/folder_check.py",  # reads admin.env
+}
+
+
+def importers_of(module):
+    imports = ((file, node) for file, node in PLAIN if isinstance(node, ast.Import | ast.ImportFrom))
+    return {
+        file
+        for file, node in imports
+        for alias in node.names
+        if module in f"{getattr(node, 'module', '')}.{alias.name}"
+    }
+
+
+def calls_of(*names):
+    return [node for _, node in NODES if isinstance(node, ast.Call) and getattr(node.func, "id", "") in names]
+
+
+def template_of(call):
+    text = ast.literal_eval(call.args[0])
+    return text if call.func.id == "Phrase" else f"Cannot {text}"
+
+
+def places_in(template):
+    return {name for _, name, _, _ in Formatter().parse(template) if name is not None}
+
+
+def test_only_the_dispatcher_loads_frozen_texts_and_installs_a_printer():
+    assert importers_of("cli.released") == {"dispatch.py"}
+    assert importers_of("printer.printing_with") == {"dispatch.py"}
+
+
+def test_no_command_asks_for_its_spelling():
+    comparing = {
+        file for file, node in NODES if isinstance(node, ast.Compare) and re.search(r"\.released\b", ast.unparse(node))
+    }
+    outside_printers = {
+        file for file in importers_of("wording.printer") if not file.startswith(("printers/", "wording/"))
+    }
+
+    assert comparing == DISPATCHER
+    assert outside_printers == {"dispatch.py", "frame/failures.py", "calls/failover.py"}
+    assert not [ast.unparse(call) for call in calls_of("isinstance") if "Printer" in ast.unparse(call)]
+
+
+def test_no_message_spells_a_long_command_or_a_variable_of_consul():
+    docstrings = {node.value for _, node in PLAIN if isinstance(node, ast.Expr)}
+    texts = [
+        (file, node.value)
+        for file, node in PLAIN
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings
+    ]
+    spelled = [(file, text) for file, text in texts if references.translated(text) != text]
+
+    assert [(file, text) for file, text in spelled if file not in SPELLED_BY_HAND] == []
+
+
+def test_every_reference_names_a_row_or_a_variable():
+    for call in calls_of("command_name", "variable_name"):
+        if isinstance(call.args[0], ast.Constant):
+            assert getattr(references, call.func.id)(call.args[0].value)
+
+
+def test_every_frozen_wording_has_its_phrase_and_its_values():
+    calls = calls_of("Phrase", "Action", "ActionByID")
+    for table in (PHRASES, *PHRASES_OF.values()):
+        assert table.keys() - set(map(template_of, calls)) == set()
+        for call in calls:
+            template = template_of(call)
+            assert places_in(template + table.get(template, "")) <= {keyword.arg for keyword in call.keywords}, template
+    assert PHRASES_OF.keys() <= {row.name for row in ROWS}
