@@ -23,6 +23,7 @@ PHRASES = {
     "Cannot delete the join token": "Failed to delete the join token",
     "Cannot delete the management token {name}": "Error deleting the management token {name}",
     "Cannot delete token": "Error destroying token",
+    'Cannot delete {kind} "{name}"': 'Error deleting {kind} "{name}"',
     "Cannot disable ACLs": "Failed to disable ACLs",
     "Cannot enable ACLs": "Failed to enable ACLs",
     "Cannot find the binding rule": "Error determining binding rule ID",

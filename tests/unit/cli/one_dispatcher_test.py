@@ -5,10 +5,14 @@ import re
 from pathlib import Path
 from string import Formatter
 
+import pytest
+
 import caserver
+from caserver.cli import main
 from caserver.cli.released.phrases import PHRASES, PHRASES_OF
 from caserver.cli.wording import references
 from caserver.commands import ROWS
+from tests.testkit.doubles.scripted import scripted_server
 
 CLI = Path(caserver.__file__).parent / "cli"
 NODES = [
@@ -37,12 +41,12 @@ def importers_of(module):
 
 
 def calls_of(*names):
-    return [node for _, node in NODES if isinstance(node, ast.Call) and getattr(node.func, "id", "") in names]
+    return [node for _, node in NODES if isinstance(node, ast.Call) and ast.unparse(node.func) in names]
 
 
 def template_of(call):
     text = ast.literal_eval(call.args[0])
-    return text if call.func.id == "Phrase" else f"Cannot {text}"
+    return text if ast.unparse(call.func) == "Phrase" else f"Cannot {text}"
 
 
 def places_in(template):
@@ -85,8 +89,19 @@ def test_every_reference_names_a_row_or_a_variable():
             assert getattr(references, call.func.id)(call.args[0].value)
 
 
+@pytest.mark.parametrize(
+    ("spelling", "start"), [("auth-methods delete", "Cannot delete"), ("acl auth-method delete", "Error deleting")]
+)
+def test_a_failed_deletion_has_the_words_of_its_spelling(spelling, start, capsys):
+    with scripted_server() as server:
+        server.answers("no", 400)
+        assert main([*spelling.split(), "-name=a", f"-http-addr={server.address}"], {}) == 1
+
+    assert capsys.readouterr().err.startswith(f'{start} auth method "a": ')
+
+
 def test_every_frozen_wording_has_its_phrase_and_its_values():
-    calls = calls_of("Phrase", "Action", "ActionByID")
+    calls = calls_of("Phrase", "Action", "ActionByID", "kind.action")
     for table in (PHRASES, *PHRASES_OF.values()):
         assert table.keys() - set(map(template_of, calls)) == set()
         for call in calls:
