@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from caserver.client.client import ClientError
-from caserver.common.join_string import Invitation, JoinString, parse_invitation, parse_join
+from caserver.common.join_string import InvalidMachineString, Invitation, JoinString, parse_invitation, parse_join
 from caserver.common.text.text_files import Unreadable, read_text
 
 T = TypeVar("T")
@@ -30,6 +30,6 @@ def _read(path: Path, parse: Callable[[str], T]) -> T:
         raise ClientError(exc.problem, exc.remedy) from exc
     except ValueError as exc:
         remedy = 'save the whole line "Join:" of `caserver acl join-token create` there, without a line break'
-        if "machine string" in str(exc):
+        if isinstance(exc, InvalidMachineString):
             remedy = "save only the output of `caserver invite -method=NAME` there, without a line break"
         raise ClientError(f"{path} {exc}", remedy) from None

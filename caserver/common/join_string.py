@@ -78,12 +78,19 @@ def parse_join(text: str) -> JoinString:
     return JoinString(servers, fingerprints, services, host, int(expires_at), Secret(secret), bool(only))
 
 
+class InvalidMachineString(ValueError):
+    """A text was meant to have a machine string, but is not usable."""
+
+
 def parse_invitation(text: str) -> Invitation:
     """Return the join string or the machine string in a text; ValueError as for ``parse_join``."""
     if "caserver-machine-" not in text:
         return parse_join(text)
     if "caserver-join-" in text:
-        raise ValueError("has a join string and a machine string")
-    only, *lists, auth_method = find_fields(text, "machine", _MACHINE_FIELDS).groups()
+        raise InvalidMachineString("has a join string and a machine string")
+    try:
+        only, *lists, auth_method = find_fields(text, "machine", _MACHINE_FIELDS).groups()
+    except ValueError as exc:
+        raise InvalidMachineString(str(exc)) from None
     servers, fingerprints = (tuple(filter(None, each.split(","))) for each in lists)
     return MachineString(servers, fingerprints, auth_method, bool(only))

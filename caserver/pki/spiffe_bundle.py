@@ -40,7 +40,6 @@ _KEY_ID_MAX = 256  # characters
 _KEYS_READ = 1000  # more never fit, and each takes time
 _PROOFS_MAX = 8  # CAs that are tried with each root of another trust domain
 _SHOWN = 3  # faults in one message
-REFUSED = "has a root that programs would refuse"
 _TYPES = ("EC", "RSA")
 _SEQUENCE = 0x30
 # What Go reads. Strings by their tag: UTF8, Numeric, Printable, T61, IA5 and BMP.
@@ -68,6 +67,7 @@ class Contents(Struct, frozen=True):
     refresh_hint: int | None = None
     faults: tuple[str, ...] = ()  # what is left out although the partner needs it, and why
     ignored: tuple[str, ...] = ()  # what is left out because it is meant for others
+    refused: tuple[str, ...] = ()  # those faults that name a root which programs would refuse
 
     @property
     def fault(self) -> str:
@@ -92,8 +92,8 @@ class _Numbers(Struct, frozen=True):
 def read_file(text: str, owner: Owner | None = None) -> Contents:
     """Like ``read_bundle``, for an operator, who can correct a root that programs would refuse."""
     found = read_bundle(text, owner)
-    if refused := [each for each in found.faults if each.startswith(REFUSED)]:
-        raise ValueError(refused[0])
+    if found.refused:
+        raise ValueError(found.refused[0])
     require_keys(found)
     return found
 
@@ -119,7 +119,7 @@ def read_bundle(text: str, owner: Owner | None = None) -> Contents:
     known = owner.jwt_keys if owner else ()
     usable, faults = _usable_roots(roots)
     own, foreign = own_roots(usable, owner) if owner else (usable, [])
-    if not own and (foreign or any(each.startswith(REFUSED) for each in faults)):
+    if not own and (foreign or faults):
         raise ValueError((*foreign, *faults)[0])
     keys, key_faults, unread = _jwt_keys(document, known)
     if section.document is None and known:
@@ -130,7 +130,9 @@ def read_bundle(text: str, owner: Owner | None = None) -> Contents:
     fitting, limits = _fitting(keys, own, known, unread)
     all_faults = (*foreign, *faults, *key_faults, *limits, *_unmarked(document))
     ignored += _ignored(document)
-    return Contents(own, fitting, numbers.spiffe_sequence, numbers.spiffe_refresh_hint, all_faults, tuple(ignored))
+    return Contents(
+        own, fitting, numbers.spiffe_sequence, numbers.spiffe_refresh_hint, all_faults, tuple(ignored), tuple(faults)
+    )
 
 
 def section_of(text: str, domain: str | None) -> tuple[forms.Section, list[str]]:
@@ -161,7 +163,7 @@ def checked(roots: Iterable[bytes], jwt_keys: Iterable[JWTKey]) -> Contents:
     """
     usable, faults = _usable_roots(roots)
     keys, limits = _fitting([*jwt_keys], usable, ())
-    return Contents(usable, keys, faults=(*faults, *limits))
+    return Contents(usable, keys, faults=(*faults, *limits), refused=tuple(faults))
 
 
 def _der(certificate: str) -> bytes:
@@ -302,7 +304,7 @@ def _fault(der: bytes) -> str:
         tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
     except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
         raise ValueError("has a root that is not a readable certificate") from None
-    return f"{REFUSED}: {named(root)} {problem}" if problem else ""
+    return f"has a root that programs would refuse: {named(root)} {problem}" if problem else ""
 
 
 def _problems(root: x509.Certificate) -> Iterator[str]:

@@ -117,19 +117,29 @@ def probing_context(cert_chain_pem: str, key_pem: Secret | None, *, is_any_signa
     return context
 
 
+class ServerIsCA(ssl.SSLCertVerificationError):
+    """The certificate of a server is trusted, but is that of a CA."""
+
+
+class OtherServer(ssl.SSLCertVerificationError):
+    """The certificate of a server is trusted, but has another SPIFFE ID."""
+
+
 def endpoint_context(ca_pems: Iterable[str], spiffe_id: str) -> ssl.SSLContext:
     """Create a context for an event loop that accepts only the server with this X509-SVID, under any host name."""
-    from caserver.pki.x509_svid import svid_id  # noqa: PLC0415 - loads slowly
+    from caserver.pki.x509_svid import NotALeaf, svid_id  # noqa: PLC0415 - loads slowly
 
     class Checked(ssl.SSLObject):
         def do_handshake(self) -> None:
             super().do_handshake()
             try:
                 found = svid_id(self.getpeercert(binary_form=True))
+            except NotALeaf as exc:
+                raise ServerIsCA(str(exc)) from None
             except ValueError as exc:
                 raise ssl.SSLCertVerificationError(str(exc)) from None
             if _folded(found) != _folded(spiffe_id):
-                raise ssl.SSLCertVerificationError(f"the server is {found}, not {spiffe_id}")
+                raise OtherServer(f"the server is {found}, not {spiffe_id}")
 
     context = client_context(None, None, ca_pems=ca_pems, minimum=TLS12)
     context.sslobject_class = Checked

@@ -8,6 +8,10 @@ from caserver.pki.certificates import extension, uri_sans
 from caserver.pki.spiffe import domain_of
 
 
+class NotALeaf(ValueError):
+    """A peer presents the certificate of a CA as its own."""
+
+
 def svid_id(der: bytes | None) -> str:
     """Return the SPIFFE ID in the certificate of a peer; ValueError says why it is no leaf of a workload."""
     try:
@@ -19,5 +23,5 @@ def svid_id(der: bytes | None) -> str:
     if len(uris) != 1 or domain_of(uris[0]) is None:
         raise ValueError("the certificate of the peer has no SPIFFE ID")
     if (constraints and constraints.ca) or (usage and (usage.key_cert_sign or usage.crl_sign)):
-        raise ValueError(f"the certificate of the peer {uris[0]} is that of a CA, not a leaf")
+        raise NotALeaf(f"the certificate of the peer {uris[0]} is that of a CA, not a leaf")
     return uris[0]

@@ -48,9 +48,9 @@ def check_config(config: JWTConfig) -> None:
     faults = [*_source_faults(config), *_claim_faults(config)]
     try:
         if len(config.jwt_validation_pub_keys) <= KEYS_MAX:
-            static_keys(config)
-    except InvalidRequest as exc:
-        faults.append(exc.detail.removeprefix(_INVALID))
+            _read_keys(config)
+    except ValueError as exc:
+        faults.append(str(exc))
     if faults:
         raise InvalidRequest(_INVALID + "\n".join(faults))
 
@@ -90,17 +90,24 @@ def _public_pem(text: str, *, reads_bundles: bool = False) -> str:
 def static_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
     """Return the keys in a configuration; InvalidRequest if one is not usable."""
     try:
+        return _read_keys(config)
+    except ValueError as exc:
+        raise InvalidRequest(f"{_INVALID}{exc}") from exc
+
+
+def _read_keys(config: JWTConfig) -> tuple[VerifyingKey, ...]:
+    try:
         if config.jwks:
             return _keys_of_set(msgspec.json.encode(config.jwks))
     except ValueError as exc:
-        raise InvalidRequest(f"{_INVALID}JWKS {exc}") from exc
+        raise ValueError(f"JWKS {exc}") from exc
     found: list[VerifyingKey] = []
     for number, pem in enumerate(config.jwt_validation_pub_keys):
         try:
             found += _keys_of_pem(pem)
         except ValueError as exc:
             problem = f"error parsing public key JWTValidationPubKeys[{number}]: {exc}{_form_hint(pem)}"
-            raise InvalidRequest(f"{_INVALID}{problem}") from exc
+            raise ValueError(problem) from exc
     return tuple(found)
 
 

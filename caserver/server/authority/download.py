@@ -46,7 +46,19 @@ class NoAnswer(ValueError):
 
 
 class NotVerified(ValueError):
-    """The certificate of the server is not accepted."""
+    """The certificate of the server is not accepted. ``refusal`` is the error of the handshake."""
+
+    def __init__(self, text: str, refusal: Exception) -> None:
+        super().__init__(text)
+        self.refusal = refusal
+
+
+class WrongStatus(ValueError):
+    """The server answers with another status than 200."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(f"the answer has status {status}")
+        self.status = status
 
 
 async def fetch(
@@ -63,7 +75,7 @@ async def fetch(
     try:
         return await download(url, context, setting="JWKSURL", direct=direct, timeout=timeout, environ=environ)
     except NotVerified as exc:
-        raise NotVerified(f"{exc}; check the host in JWKSURL, and give its CA in JWKSCACert") from None
+        raise NotVerified(f"{exc}; check the host in JWKSURL, and give its CA in JWKSCACert", exc.refusal) from None
     except NoAnswer as exc:
         if requests:
             raise NoAnswer(_CLIENT_CERTIFICATE) from None
@@ -104,7 +116,7 @@ async def download(
             except aiohttp.ClientConnectorCertificateError as exc:
                 cause, way = exc.certificate_error, "through HTTPS_PROXY: " if proxy else ""
                 reason = getattr(cause, "verify_message", None) or cause.args[0]
-                raise NotVerified(f"{way}certificate verify failed: {reason}") from None
+                raise NotVerified(f"{way}certificate verify failed: {reason}", cause) from None
             except aiohttp.ClientResponseError:  # its text has the URL, whose query may be secret
                 raise ValueError("the answer is not valid HTTP") from None
             except aiohttp.ClientError as exc:
@@ -123,7 +135,7 @@ def _certified_name(url: str) -> str | None:
 
 async def _body(response: aiohttp.ClientResponse, limit: int) -> bytes:
     if response.status != HTTPStatus.OK:
-        raise ValueError(f"the answer has status {response.status}")
+        raise WrongStatus(response.status)
     body = b""
     async for piece in response.content.iter_any():
         body = _within_limit(body + piece, limit)

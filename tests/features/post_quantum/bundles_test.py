@@ -6,6 +6,7 @@ import pytest
 import pytest_asyncio
 
 from caserver.common.environment import epoch_seconds
+from caserver.server.authority.download import WrongStatus
 from caserver.server.replication.log import commit
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
@@ -61,7 +62,7 @@ async def test_every_bundle_is_an_error_until_the_mldsa_root_is_withdrawn(net, u
 
 async def test_a_caserver_that_gets_no_offer_names_the_likely_reason(net, us):
     async def conflict(_url):
-        raise ValueError("the answer has status 409")
+        raise WrongStatus(409)
 
     eu = await net.cluster("eu")
     net.hosts["us.test"] = conflict

@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from urllib.parse import urlencode, urlsplit
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from caserver.pki.spiffe import domain_of
 from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_bundle, require_keys, section_of
 from caserver.pki.x509_svid import svid_id
 from caserver.server.acl.auth_methods import is_safe_url
-from caserver.server.authority.download import SET_MAX, NotVerified, download
+from caserver.server.authority.download import SET_MAX, NotVerified, WrongStatus, download
 from caserver.server.authority.federation import offers
 from caserver.server.authority.federation.offers import FetchResult
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner
@@ -115,8 +116,9 @@ def left_out(found: Contents, *, with_ignored: bool = True) -> str:
     return f"{part}, because it {'; it '.join(reasons)}" if reasons else ""
 
 
-def _remedy(endpoint: Endpoint, failure: str, chain_pem: str) -> str:
+def _remedy(endpoint: Endpoint, refusal: Exception, chain_pem: str) -> str:
     """Return what helps if the certificate of an endpoint is not accepted. The chain is not verified, so it is only a hint."""
+    failure = getattr(refusal, "verify_message", "")  # the words of OpenSSL
     if "expired" in failure or "not yet valid" in failure:
         return "check the clock of the leader, and the dates of the endpoint's certificate and of its CAs"
     found = ""
@@ -124,11 +126,11 @@ def _remedy(endpoint: Endpoint, failure: str, chain_pem: str) -> str:
         found = svid_id(ssl.PEM_cert_to_DER_cert(pem.certificates(chain_pem)[0]))
     if endpoint.profile == "https_web":
         return _web_remedy(failure, found)
-    if "that of a CA" in failure:
+    if isinstance(refusal, tls.ServerIsCA):
         return "the partner must serve its bundle with a leaf"
     if not found:
         return "it is no X509-SVID; for the certificate of a web server, use -profile=https_web, without -endpoint-id and -bundle"
-    if found.lower() != endpoint.spiffe_id.lower() or "the server is" in failure:
+    if found.lower() != endpoint.spiffe_id.lower() or isinstance(refusal, tls.OtherServer):
         return f"if the partner confirms that its endpoint is {found}, give that in -endpoint-id"
     if endpoint.ca_pem:
         return "give the present roots of that trust domain with `partner add -replace -endpoint-ca`"
@@ -171,7 +173,7 @@ class Fetcher:
         try:
             answer = await self._download(url, context)
         except NotVerified as exc:
-            raise ValueError(f"{exc}; {_remedy(partner.endpoint, str(exc), ''.join(refused))}") from None
+            raise ValueError(f"{exc}; {_remedy(partner.endpoint, exc.refusal, ''.join(refused))}") from None
         try:
             if forms.is_page(text := forms.text_of(answer)):  # a sign-in may show a certificate of its own
                 raise forms.refusal(text, "bundle")
@@ -190,15 +192,15 @@ class Fetcher:
             )
         # What is meant for others is no lasting problem, unless it is all that the bundle has.
         fault = left_out(found, with_ignored=bool(owner) or not (found.roots or found.jwt_keys))
-        return FetchResult(stored(found), fault=fault)
+        return FetchResult(stored(found), fault=fault, has_refused_root=bool(found.refused))
 
     async def _offer(self, partner: Partner, asker: str, url: str) -> FetchResult:
         nonce = self._entropy.bytes(16).hex()
         query = urlencode({"nonce": nonce, "partner": asker})
         try:
             answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
-        except ValueError as exc:
-            if str(exc).endswith("status 409"):  # the body has no signature, so it is not shown
+        except WrongStatus as exc:
+            if exc.status == HTTPStatus.CONFLICT:  # the body has no signature, so it is not shown
                 raise ValueError(f"{exc}, as with an ML-DSA root; `caserver partners export` there says why") from None
             raise
         result = offers.read_offer(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))

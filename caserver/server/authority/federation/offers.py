@@ -12,7 +12,7 @@ from typing import Annotated
 import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Meta, Struct, field
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from caserver.common.join_string import is_server
 from caserver.errors import Conflict
@@ -53,6 +53,7 @@ class FetchResult(Struct, frozen=True):
     remote: Remote | None = None
     fault: str = ""  # why the bundle lacks a part of the answer
     leaf_domains: tuple[str, ...] = ()  # as in ``_Offer``
+    has_refused_root: bool = False  # programs would refuse a root of the answer
 
 
 class _Stored(Struct, frozen=True, rename="pascal"):
@@ -127,7 +128,7 @@ def read_offer(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: 
     lost, lost_at = _lost(partner, before, offer, now)
     roots = [each for each in (*offer.roots, *lost) if counts.get(der_fingerprint(each), 0) % 2 == 0]
     lost = tuple(each for each in roots if each not in offer.roots)
-    bundle, fault = _usable(roots, offer.jwt_keys, partner.bundle)
+    usable = _usable(roots, offer.jwt_keys, partner.bundle)
     remote = Remote(
         authorities=authorities,
         cluster_id=offer.cluster_id,
@@ -139,7 +140,7 @@ def read_offer(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: 
         lost_at=lost_at if lost else 0,
         confirmed=None if offer.stored is None else Confirmed(*astuple(offer.stored)),
     )
-    return FetchResult(bundle, remote, fault, offer.leaf_domains)
+    return replace(usable, remote=remote, leaf_domains=offer.leaf_domains)
 
 
 def _lost(partner: Partner, before: Remote, offer: _Offer, now: int) -> tuple[tuple[bytes, ...], int]:
@@ -162,14 +163,16 @@ def _lost(partner: Partner, before: Remote, offer: _Offer, now: int) -> tuple[tu
     return before.lost, min(before.lost_at, now - LOST_KEPT + _LOST_AFTER_REPEAT) if is_repeated else before.lost_at
 
 
-def _usable(roots: Sequence[bytes], keys: Sequence[JWTKey], before: Bundle) -> tuple[Bundle, str]:
-    """Return the new bundle. If it is too large or damaged, return what is left of the former one. The text names a fault."""
+def _usable(roots: Sequence[bytes], keys: Sequence[JWTKey], before: Bundle) -> FetchResult:
+    """Return the new bundle. If it is too large or damaged, return what is left of the former one."""
     try:
         contents = checked(roots, keys)
     except ValueError as exc:
         kept = tuple(each for each in before.roots if each in roots)
-        return Bundle(kept, tuple(each for each in before.jwt_keys if each in keys)), f"the bundle {exc}"
-    return Bundle(contents.roots, contents.jwt_keys), contents.fault and f"the bundle {contents.fault}"
+        kept_keys = tuple(key for key in before.jwt_keys if key in keys)
+        return FetchResult(Bundle(kept, kept_keys), fault=f"the bundle {exc}")
+    fault = contents.fault and f"the bundle {contents.fault}"
+    return FetchResult(Bundle(contents.roots, contents.jwt_keys), fault=fault, has_refused_root=bool(contents.refused))
 
 
 def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[str, ...]]:

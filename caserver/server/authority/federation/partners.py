@@ -16,7 +16,7 @@ from caserver.errors import Conflict, InvalidRequest, NotFound, NotInitialized
 from caserver.pki.certificates import der_fingerprint, load_certificate, public_key_der
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
-from caserver.pki.spiffe_bundle import REFUSED, Contents, Owner, other_domains, own_roots, read_file
+from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_file
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, left_out, normalized, stored
 from caserver.server.authority.federation.offers import FetchResult, leaf_domains
@@ -78,7 +78,7 @@ class Partners:
         except FetchFailed as exc:
             leader = self._log.leadership.node
             raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
-        if REFUSED in result.fault or (result.fault and not (result.bundle.roots or result.bundle.jwt_keys)):
+        if result.has_refused_root or (result.fault and not (result.bundle.roots or result.bundle.jwt_keys)):
             raise InvalidRequest(f"nothing has changed, because {printable(result.fault)}")
         return result
 
