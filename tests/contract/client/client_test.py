@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.client import Client, ClientError, ClientSettings, ConnectionCode, UnexpectedResponse
 from caserver.client.client import ConnectionFailed
 from caserver.common.text.fields import Secret
 from caserver.pki import tls
@@ -190,6 +190,7 @@ def test_https_to_a_plain_http_server_is_a_tls_error(server: Scripted) -> None:
         Client(ClientSettings(address=server.address, https=True)).call("GET", ROOTS)
 
     assert "-ca-file" in caught.value.remedy
+    assert caught.value.code is ConnectionCode.NOT_TLS
 
 
 def test_a_missing_ca_file_is_a_client_error(tmp_path: Path) -> None:
@@ -213,8 +214,9 @@ def test_tls_names_are_verified_against_the_given_ca(tmp_path: Path) -> None:
         named = ClientSettings(address=address, ca_file=ca, tls_server_name="ca.example")
 
         assert Client(named).call("GET", ROOTS).json() == {}
-        with pytest.raises(ConnectionFailed, match="x509: "):
+        with pytest.raises(ConnectionFailed, match="x509: ") as caught:
             Client(ClientSettings(address=address, ca_file=ca)).call("GET", ROOTS)
+        assert caught.value.code is ConnectionCode.UNTRUSTED_CERTIFICATE
         with pytest.raises(ConnectionFailed, match="x509: "):
             Client(ClientSettings(address=address, tls_server_name="ca.example")).call("GET", ROOTS)
         assert Client(ClientSettings(address=address, verify=False)).call("GET", ROOTS).json() == {}

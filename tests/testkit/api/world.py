@@ -76,7 +76,7 @@ class LocalHop:
             caller, request = decode_request(self.alter_request(frame))
             return bytes(self.alter_answer(encode_answer(await self.servers[node].execute(caller, request), level)))
         except CaserverError as exc:
-            return encode_answer(exc, level)
+            return bytes(self.alter_answer(encode_answer(exc, level)))
 
 
 @dataclass

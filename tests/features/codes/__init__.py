@@ -1,0 +1,1 @@
+"""Errors, steps and warnings carry codes, so no program reads a sentence."""
