@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import BinaryIO, TypeVar
 
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.failover import Failover, OneServer
@@ -152,10 +152,6 @@ class API:
     ) -> AnswerT:
         """Send the request of ``route`` and return the document of the answer. It fails like ``call``."""
         return route.decode(self.send(failure, route, query=query, body=body, idempotency_key=idempotency_key))
-
-    def get(self, failure: Phrase | None, path: str, **query: str) -> Any:
-        """Return the JSON answer to a GET request."""
-        return self.call(failure, "GET", path, query=query).json()
 
 
 def client_settings(parsed: Parsed, environ: Mapping[str, str]) -> ClientSettings:

@@ -16,12 +16,10 @@ from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed
 from caserver.cli.printers.output import complain, format_flag, show, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.wording.references import command_name, translated
-from caserver.client.authorities import Authorities
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
-from caserver.pki.ca_list import is_of_a_cluster
 
 if TYPE_CHECKING:
     from caserver.common.answers.servers import Keyring, KeyringKey, KeyringNode
@@ -55,6 +53,8 @@ def save_https_ca(out: str, found: Sequence[str], on_replaced: Callable[[str], N
 
     ``on_replaced`` gets ``out`` if no former CA of the file is among ``found``, which may then be of another cluster.
     """
+    from caserver.pki.ca_list import is_of_a_cluster  # noqa: PLC0415 - help must not load the certificate library
+
     path = Path(out).resolve()
     try:
         text = read_text(path, may_be_empty=True) if path.is_file() else ""
@@ -77,6 +77,8 @@ def _has_only_certificates(data: bytes) -> bool:
 
 def following(parsed: Parsed, environ: Mapping[str, str]) -> API:
     """Return the API, also if the CA file has only the CA of a former secret that the server still lists."""
+    from caserver.client.authorities import Authorities  # noqa: PLC0415 - help must not load the certificate library
+
     return API(parsed, environ, cas_of=Authorities().of_server)
 
 

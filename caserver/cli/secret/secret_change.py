@@ -282,7 +282,7 @@ class _Change:
     def _status(self) -> KeyringStatus:
         return self._api.ask(Action("read the keyring"), routes.GET_OPERATOR_KEYRING)
 
-    def _all(self, keyring: KeyringStatus, lines: slice) -> bool:
+    def _all(self, keyring: KeyringStatus, lines: slice[int | None, int | None, None]) -> bool:
         return all(self._key in node["Keys"][lines] for node in keyring["Nodes"])
 
     def _is_sealed(self, keyring: KeyringStatus) -> bool:

@@ -4,16 +4,27 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from scripts.dev import answer_types
 from scripts.dev.answer_types import ROOT
 
 READS = ('mode["{}"]', 'mode.get("{}")', 'mode.get("{}", False)', '"{}" in mode', '"{}" not in mode')
 
 
+@pytest.mark.slow
 def test_the_generated_types_are_current():
     assert not list(answer_types.outdated()), "run scripts/manual"
 
 
+def test_commands_decode_answers_only_through_their_routes():
+    """``Answer.json`` returns Any, on which mypy accepts every key."""
+    files = (ROOT / "caserver" / "cli").rglob("*.py")
+
+    assert [path.name for path in files if ".json()" in path.read_text()] == ["endpoint.py"]
+
+
+@pytest.mark.slow
 def test_mypy_refuses_each_way_to_read_an_undeclared_member(tmp_path):
     right = [f"print({read.format('Enabled')})" for read in READS]
     wrong = [f"print({read.format('Enable')})" for read in READS] + ["print(mode.get(input()))"]

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli.calls.api import API
+from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.frame.flags import CommandFailed, Flag, Takes, UsageError, parse
 from caserver.cli.released.printer import FrozenPrinter
 from caserver.cli.wording.printer import printing_with
@@ -105,7 +106,7 @@ def test_a_flag_with_choices_has_a_default_and_refuses_other_values() -> None:
 def test_flags_become_query_options_and_only_reads_may_be_stale() -> None:
     with scripted_server() as server:
         api = API(parse(["-datacenter=dc2", "-stale", f"-http-addr={server.address}"], FLAGS), {})
-        api.get("Error", "/v1/a", b="1")
+        api.ask("Error", Endpoint("GET", "/v1/a"), query={"b": "1"})
         api.call("Error", "PUT", "/v1/a")
 
     assert [each.target for each in server.asked] == ["/v1/a?b=1&dc=dc2&stale=", "/v1/a?dc=dc2"]
@@ -120,7 +121,7 @@ def test_a_refused_call_fails_with_the_text_of_the_command() -> None:
             printing_with(FrozenPrinter({})),
             pytest.raises(CommandFailed, match=r"Error reading a: Unexpected response code: 500 \(no\)"),
         ):
-            api.get("Error reading a", "/v1/a")
+            api.ask("Error reading a", Endpoint("GET", "/v1/a"))
 
 
 def test_an_unreadable_token_file_is_a_usage_error(tmp_path: Path) -> None:
