@@ -265,3 +265,10 @@ def test_a_reused_address_leaves_later_folders_usable(cluster):
         assert main(["init", "-add", f"-out={cluster}", each], {}) == 0
 
     assert [*loaded(cluster / "ca5").peers] == ["ca1", "ca3", "ca4", "ca5"]
+
+
+@pytest.mark.parametrize("value", ["the secret is sealed", "is also ports.http", "caserver connect ca roots"])
+def test_a_value_that_resembles_a_message_is_printed_unchanged(tmp_path, capsys, value):
+    assert main(["init", f"-out={tmp_path}/new", f"-domain={value}", "ca1=127.0.0.1"], {}) == 1
+
+    assert f'-domain: "{value}" is not a DNS name' in capsys.readouterr().err

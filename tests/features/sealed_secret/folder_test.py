@@ -396,9 +396,21 @@ def test_reload_succeeds_if_an_older_server_needs_a_restart_for_its_new_secret(s
     assert shell.run("reload") == 0
 
 
-@pytest.mark.parametrize(("setting", "code"), [("cluster_secret", 1), ("ports", 0)])
-def test_reload_fails_if_the_next_start_would(shell, setting, code):
-    shell.server.answers(json.dumps({"Changed": [], "Kept": [{"Setting": setting, "Remedy": "do this"}]}))
+@pytest.mark.parametrize(
+    ("setting", "remedy", "code"),
+    [
+        (
+            "cluster_secret",
+            {"Remedy": "do this", "RemedyCode": {"Code": "SecretNotOpened", "Values": {"reason": "x"}}},
+            1,
+        ),
+        ("cluster_secret", {"Remedy": "the server goes on, but its next start could not open the secret: x"}, 1),
+        ("ports", {"Remedy": "do this"}, 0),
+    ],
+    ids=["with a code", "release 0.4.0", "another setting"],
+)
+def test_reload_fails_if_the_next_start_would(shell, setting, remedy, code):
+    shell.server.answers(json.dumps({"Changed": [], "Kept": [{"Setting": setting, **remedy}]}))
 
     assert shell.run("reload") == code
 
