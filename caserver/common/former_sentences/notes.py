@@ -47,7 +47,7 @@ _SENTENCES = (
         r"the token comes from a login, and its subject (?:\(none\)|(?P<subject>.*)) can log in again .*",
     ),
     (NoteCode.SUBJECT_CAN_LOG_IN, r"the token comes from a login.*"),  # release 0.3.0
-    (NoteCode.BACK_UP_AFTERWARDS, r".*; after the withdrawal, run: caserver snapshot save FILE"),
+    (NoteCode.BACK_UP_AFTERWARDS, r".*after the withdrawal, run: .*"),
     (NoteCode.RESTART_FOR_ROOTS, r"Programs that read roots only at their start.*"),
     (NoteCode.REJECTION_WITHOUT_RESTART, r"Otherwise they reject leaves.*"),
     (

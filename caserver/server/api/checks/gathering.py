@@ -18,7 +18,7 @@ from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, Gap, Login
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
-from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant
+from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant, render
 from caserver.server.api.documents.debug_config import debug_config
 from caserver.server.api.documents.hosts import HostsStatus
 from caserver.server.api.documents.servers import Health
@@ -242,4 +242,4 @@ def follows_same_leader(before: Leadership, now: Leadership) -> bool:
 
 def _plain(document: object) -> Any:
     """Return a document as a client gets it."""
-    return json.decode(json.encode(document))
+    return json.decode(render(document))
