@@ -121,6 +121,7 @@ AMBIENT_OWNERS = {
     "caserver.cli.wording.references",  # likewise
     "caserver.cli.frame.waiting",  # commands take its function as an argument, so tests pass their own
     "caserver.client.client",  # small commands must not load the environment
+    "caserver.client.peer_wait",
     "caserver.client.condition",
     "caserver.client.connect_errors",  # shows the day of the clock that OpenSSL reads
     "caserver.client.tunnel",  # opens real sockets, which the simulator replaces
