@@ -61,6 +61,7 @@ TESTS = {
     "caserver/health/* caserver/server/api/checks/* caserver/*/conditions.py caserver/*/signing_trials.py": (
         "cluster/doctor* fault/health*"
     ),
+    "caserver/cli/* caserver/health/* caserver/errors.py caserver/*/former_sentences/*": "features/codes",
     "caserver/server/audit/*": "cluster/audit*",
     "caserver/server/imports/*": "*/from_consul* cluster/release_samples*",
     "caserver/server/api/http/front.py": "fault/vanished*",
