@@ -17,6 +17,8 @@ from caserver.server.keys.keyring import Keyring
 from tests.testkit.judges.imports import PACKAGE, dotted, imports, within
 
 KEYS = "server.keys"
+# The answer of the API that has the same name, and its generated type. It holds only the IDs of keys.
+KEYRING_DOCUMENTS = {"caserver.server.api.documents.servers.Keyring", "caserver.common.answers.servers.Keyring"}
 
 # Modules outside keys/ that import the module ``keyring``, or a function that returns a ``Keyring``.
 KEYRING_USERS = {
@@ -211,7 +213,7 @@ def keyring_users(sources: Sources) -> set[str]:
     makers = {name for each in sources.values() for name in each.keyring_makers}
 
     def gives_keyring(name: str) -> bool:
-        is_reexported = name.endswith(".Keyring") and not within(name, "caserver.server.api.documents")
+        is_reexported = name.endswith(".Keyring") and name not in KEYRING_DOCUMENTS
         gives_maker = any(within(maker, name) for maker in makers)  # the function, or its whole module
         return within(name, f"caserver.{KEYS}.keyring") or is_reexported or gives_maker
 
