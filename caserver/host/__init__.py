@@ -1,6 +1,8 @@
-"""The programs that run beside services: the workload agent (``workload``), and the signer for pods (``signer``).
+"""The programs that run beside services.
 
 Both are clients of the servers. They never have the cluster secret or a CA key.
+
+* ``workload/``: the workload agent, for the services of one host. ``signer/``: the signer, for the pods of Kubernetes.
 
 This wing may import ``client``, ``pki``, ``common`` and ``errors``. It never imports ``server`` or ``cli``.
 """

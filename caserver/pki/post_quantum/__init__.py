@@ -1,1 +1,5 @@
-"""ML-DSA (FIPS 204) in X.509 and TLS: its parameter sets, the trial of a mesh, and the abilities of a TLS library."""
+"""ML-DSA (FIPS 204) in X.509 and TLS.
+
+* ``parameters``: the names of the parameter sets. ``library``: whether this OpenSSL has ML-DSA and ML-KEM.
+* ``trial``: the expired chains that test a program, and the possible verdicts.
+"""

@@ -44,4 +44,12 @@ skip            one revocation may go on without a process   in the state, until
 ==============  ======================================================================================================
 
 ``tests/features/search`` tries every short order of events against these rules.
+
+**The other files.**
+
+* ``report_table``: stores the reports. ``announcements``: which agents have promised reports.
+* ``receipt_eviction``: which receipts a full table drops.
+* ``pods``: which leaves a pod uses, and when it gets new ones. ``pod_table``: the index of their receipts.
+* ``progress``: which services have followed a rotation. ``reissue``: over how many seconds a rotation replaces the
+  leaves.
 """

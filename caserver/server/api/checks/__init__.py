@@ -1,1 +1,5 @@
-"""The verdict on the health of the cluster: ``gathering`` collects the facts, ``handler`` shows the findings, ``tally`` counts them."""
+"""The verdict on the health of the cluster. Its rules are in ``caserver.health``.
+
+* ``gathering``: collects the facts, and notes the parts that cannot be read.
+* ``handler``: answers ``/v1/operator/checks``. ``tally``: counts the findings for the metric.
+"""

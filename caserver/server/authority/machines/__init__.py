@@ -7,4 +7,7 @@ A machine is a ``Principal``: an issuer, and the value of the claim that the aut
 * It is **barred**, because an operator has revoked or deleted its host. No auth method accepts its JWTs.
 
 The join itself is a step of ``access.hosts``, in ``access.machine_joins``.
+
+* ``presence``: records a shutdown; bars and readmits a machine.
+* ``revoking``: the bars that a revocation adds, and its warnings about logins.
 """
