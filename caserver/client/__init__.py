@@ -6,9 +6,7 @@ This wing may import ``health``, ``pki``, ``common`` and ``errors``. It never im
 from typing import TYPE_CHECKING
 
 from caserver.client.client import Answer, Client, ClientError, ClientSettings, ConnectionFailed, UnexpectedResponse
-from caserver.client.failures import ConnectionCode
 from caserver.common.text.fields import Secret
-from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
     from caserver.client.identity import Identity
@@ -28,9 +26,7 @@ __all__ = [
     "Client",
     "ClientError",
     "ClientSettings",
-    "ConnectionCode",
     "ConnectionFailed",
-    "ErrorCode",
     "Identity",
     "Secret",
     "UnexpectedResponse",

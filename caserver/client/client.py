@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import ssl
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -23,7 +24,6 @@ from caserver.client.failures import (
     UnexpectedResponse,
     decoded_json,
 )
-from caserver.client.tls_setup import TLSFiles, tls_context, tls_files
 from caserver.commands import System
 from caserver.common.net import error_headers, signs_of_life
 from caserver.common.net.host_port import host_port
@@ -34,6 +34,7 @@ from caserver.common.systems import require
 from caserver.common.text import values
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
+from caserver.common.text.text_files import Unreadable, read_authorities, read_certificates, read_key, read_text
 from caserver.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ __all__ = [
     "Client",
     "ClientError",
     "ClientSettings",
+    "ConnectionCode",
     "ConnectionFailed",
     "NotConnected",
     "UnexpectedResponse",
@@ -86,6 +88,8 @@ _KINDS = {  # of the variables
     **dict.fromkeys(("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "HTTP_TOKEN_FILE"), values.Kind.READ),
     "HTTP_ADDR": values.Kind.ADDRESS,
 }
+# The contents of the client's certificate, its key, and the CAs.
+_TLSFiles = tuple[str | None, Secret | None, tuple[str, ...]]
 
 
 class _FilesChanged(Exception):
@@ -324,7 +328,7 @@ class Client:
         from caserver.client.connection import FileFailed  # noqa: PLC0415
 
         target = self._target(path, query)
-        files = tls_files(self._settings) if self._https else None
+        files = _tls_files(self._settings) if self._https else None
         once = _idempotency_key(method, idempotency_key)
         key = replace(self._settings, token=None, read_timeout=0), files  # changed files need a new handshake
         connection = self._connection(key, files, route := self._route())
@@ -371,7 +375,7 @@ class Client:
             obstacle = "it could pose as a server that is not verified; give a CA file instead"
         return Route(self._settings.proxy, self._host, self._port, obstacle=obstacle)
 
-    def _connection(self, key: object, files: TLSFiles | None, route: Route) -> Connection:
+    def _connection(self, key: object, files: _TLSFiles | None, route: Route) -> Connection:
         """Return the connection that was kept under ``key``, or a new one that is not connected yet."""
         if self._kept and (kept := self._kept.take(key)):
             return kept
@@ -381,7 +385,7 @@ class Client:
             self._host,
             self._port or None,
             socket_path=self._socket,
-            tls=files and tls_context(self._settings, *files),
+            tls=files and _tls_context(self._settings, *files),
             server_name=self._settings.tls_server_name or self._host,
             timeout=CONNECT_TIMEOUT,
             probes=self._settings.read_timeout > PROBED_WITHIN,
@@ -406,7 +410,7 @@ class Client:
 
     def _sign(self, files: object, date: str) -> None:
         """Pass a sign of life on, unless the ``files`` of the handshake have changed: its CA may be removed."""
-        if self._https and tls_files(self._settings) != files:
+        if self._https and _tls_files(self._settings) != files:
             raise _FilesChanged
         if self._on_sign is not None:
             self._on_sign(date)
@@ -414,7 +418,7 @@ class Client:
     def check_tls(self) -> None:
         """Raise ClientError if calls need the files with CA, certificate and key, and cannot use them."""
         if self._https:
-            tls_context(self._settings, *tls_files(self._settings))
+            _tls_context(self._settings, *_tls_files(self._settings))
 
     def interrupt(self) -> None:
         """Let all calls fail with ConnectionFailed: those of other threads at once, later ones when they have connected."""
@@ -543,3 +547,41 @@ def _invalid(settings: ClientSettings) -> ClientError:
     if settings.tls_server_name:
         remedy += "; check -tls-server-name, too"
     return ClientError(f'invalid address "{without_password(settings.address)}"', remedy)
+
+
+def _tls_files(settings: ClientSettings) -> _TLSFiles:
+    """Read the certificate and the key of the client, and the CAs."""
+    cert, key = settings.client_cert, settings.client_key
+    if cert:
+        require(System.UNIX, "a client certificate", ClientError)
+    try:
+        if cert and not key and "PRIVATE KEY-----" in read_text(cert):
+            key = cert
+        own = read_certificates(cert) if cert else None, read_key(key) if key else None
+        cas = (*settings.ca_pems, *read_authorities(settings.ca_file, settings.ca_path)) if settings.verify else ()
+    except Unreadable as exc:
+        raise ClientError(f"cannot set up TLS: {exc.problem}", exc.remedy) from exc
+    except ValueError as exc:  # an impossible path
+        raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
+    return *own, cas
+
+
+def _tls_context(
+    settings: ClientSettings, cert: str | None, key: Secret | None, cas: tuple[str, ...]
+) -> ssl.SSLContext:
+    # Imported here because it loads ssl, which a command without a call does not need.
+    from caserver.pki import tls  # noqa: PLC0415
+
+    try:
+        context = tls.client_context(cert, key, ca_pems=cas, check_hostname=settings.verify, minimum=tls.TLS12)
+    except (OSError, ValueError) as exc:  # ssl.SSLError is an OSError
+        from caserver.pki.key_algorithm import tls_problem  # noqa: PLC0415 - only a failure needs it
+
+        raise ClientError(
+            f"cannot set up TLS: {tls_problem(key) or exc}", "check the CA, certificate and key files"
+        ) from exc
+    if settings.verify and not (settings.ca_file or settings.ca_path or settings.ca_pems):
+        context.load_default_certs()
+    if not settings.verify:
+        context.verify_mode = ssl.CERT_NONE
+    return context

@@ -76,7 +76,7 @@ def test_a_follower_has_csrs_signed(shared: Cluster, tmp_path: Path) -> None:
         assert leaf["ServiceURI"] == uri
         assert "PrivateKeyPEM" not in leaf
         assert openssl.accepts(tmp_path, leaf["CertPEM"], roots["Roots"][0]["RootCert"])
-    assert set(listed.json()[1]) == {"Error", "Status"}
+    assert set(listed.json()[1]) == {"Error", "Status", "Code", "Values"}
 
 
 def test_the_command_line_shows_roots_and_leaves(shared: Cluster) -> None:

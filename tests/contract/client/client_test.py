@@ -14,8 +14,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.client import Client, ClientError, ClientSettings, ConnectionCode, UnexpectedResponse
-from caserver.client.client import ConnectionFailed
+from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
+from caserver.client.client import ConnectionCode, ConnectionFailed
 from caserver.common.text.fields import Secret
 from caserver.pki import tls
 from tests.testkit.doubles.scripted import Scripted, scripted_server

@@ -6,9 +6,11 @@ import socket
 import pytest
 
 from caserver import errors
-from caserver.client import Client, ClientSettings, ConnectionCode, ConnectionFailed, ErrorCode, UnexpectedResponse
+from caserver.client import Client, ClientSettings, ConnectionFailed, UnexpectedResponse
+from caserver.client.client import ConnectionCode
 from caserver.common.former_sentences.errors import code_of_answer
 from caserver.common.net import error_headers
+from caserver.errors import ErrorCode
 from caserver.server.api.serving.responses import error_reply
 from caserver.server.internode.releases import Release
 from caserver.server.node.frames import decode_answer, encode_answer

@@ -4,8 +4,7 @@ import subprocess
 
 import pytest
 
-from caserver.client import tls_setup
-from caserver.client.client import ClientError, ClientSettings
+from caserver.client.client import ClientError, ClientSettings, _tls_context
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
@@ -85,7 +84,7 @@ def test_tls_names_an_openssl_without_mldsa(tmp_path, form):
     for use in (
         lambda: read_certificate(TLSFiles(certificate, key, None, verify_incoming=False)),
         lambda: tls_context(Certificates((), certificate.read_text(), Secret(key.read_text())), verify=False),
-        lambda: tls_setup.tls_context(ClientSettings(), certificate.read_text(), Secret(key.read_text()), ()),
+        lambda: _tls_context(ClientSettings(), certificate.read_text(), Secret(key.read_text()), ()),
     ):
         if has_mldsa():
             use()

@@ -206,7 +206,7 @@ async def test_each_csr_of_a_list_has_its_own_result() -> None:
     assert answered.status == 200
     assert [each.get("Service") for each in results] == ["a", None, None, "b"]
     assert [each.get("Status") for each in results] == [None, 400, 400, None]
-    assert list(results[1]) == ["Error", "Status"]
+    assert list(results[1]) == ["Error", "Status", "Code", "Values"]
 
 
 @pytest.mark.parametrize("body", [b"", b"junk", b"\xff\xfe", b"{", b'{"CSR":5}', b"[]"])
