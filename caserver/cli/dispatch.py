@@ -10,7 +10,6 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 
 from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.calls.api import CallFailed
@@ -21,7 +20,6 @@ from caserver.cli.frame.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.cli.manual import overview
 from caserver.cli.printers.output import complain, listed_faults, say
 from caserver.cli.printers.streams import OutputFailed, flush
-from caserver.cli.released.arguments import are_harmless
 from caserver.cli.released.printer import FrozenPrinter, KeptNamePrinter
 from caserver.cli.wording.causes import capitalized
 from caserver.cli.wording.printer import Printer, printer, printing_with
@@ -87,20 +85,22 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         )
         return EXIT_FAILED
     try:
-        parsed = _parse(command, arguments)
+        parsed = command.parse(arguments)
     except UsageError as exc:
         complain(printer().unparsed(exc.message, usage))
         return EXIT_FAILED
     if parsed.help_wanted:
         say(overview.command_help(command.words))
         return 0
+    row = ROW_OF[command.words]
+    parsed = replace(parsed, token_variables=row.token_variables(command.words))
     try:
         _require_system(command, parsed)
         return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
         complain(f"{exc.message}\n{usage}")
     except CommandFailed as exc:
-        complain(exc.message if command.words == ROW_OF[command.words].released else _explained(exc))
+        complain(exc.message if command.words == row.released else _explained(exc))
     except WrongSystem as exc:
         complain(f"{exc}.")
     except ClientError as exc:
@@ -108,15 +108,6 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     except InvalidConfig as exc:
         complain(listed_faults("The configuration has faults:", exc))
     return EXIT_FAILED
-
-
-def _parse(command: Command, arguments: Sequence[str]) -> Parsed:
-    row = ROW_OF[command.words]
-    if command.words == row.released:
-        parsed = command.parse(arguments, may_ignore=partial(are_harmless, row.released))
-    else:
-        parsed = command.parse(arguments)
-    return replace(parsed, token_variables=row.token_variables(command.words))
 
 
 def _require_system(command: Command, parsed: Parsed) -> None:

@@ -166,6 +166,7 @@ class Command:
     arguments: Kind | None = None  # None only if the usage names none
     keeps_running: Callable[[Parsed], bool] = lambda _: False  # whether it runs as a daemon
     subject: Subject | None = None  # if it has flags, the example has it right after the words
+    may_ignore: Callable[[Sequence[str]], bool] = lambda _: False  # whether these stray arguments cause only a warning
 
     @property
     def synopsis(self) -> str:
@@ -188,13 +189,8 @@ class Command:
         flags = [(title, [each for each in group if not each.needs_short_name]) for title, group in self.flags]
         return replace(self, words=released, example=example, flags=[each for each in flags if each[1]], subject=None)
 
-    def parse(
-        self, arguments: Sequence[str], *, may_ignore: Callable[[Sequence[str]], bool] = lambda _: False
-    ) -> Parsed:
-        """Parse and read the words after the command, and print warnings; UsageError.
-
-        ``may_ignore`` says whether stray arguments cause only a warning.
-        """
+    def parse(self, arguments: Sequence[str]) -> Parsed:
+        """Parse and read the words after the command, and print warnings; UsageError."""
         flags = [flag for _, group in self.flags for flag in group]
         parsed = parse(arguments, flags)
         _check_durations(parsed, flags)
@@ -203,7 +199,7 @@ class Command:
             parsed.arguments and not self.subject and self.usage in _ONLY_FLAGS
         ):  # perhaps a flag without its dash: `rotate dry-run`
             fault = f"unexpected argument {_quoted(parsed.arguments[0])}; flags begin with a dash"
-            if not may_ignore(parsed.arguments):
+            if not self.may_ignore(parsed.arguments):
                 raise UsageError(fault)
             warnings.append(f"ignored the {fault}")
         with _reading("argument", warnings) as warn:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from importlib import import_module
 
 from caserver.cli.frame.flags import Command
+from caserver.cli.frame.stray_arguments import are_harmless
 from caserver.commands import ROWS
 
 ROW_OF = {spelling: row for row in ROWS for spelling in (row.name, row.released) if spelling}
@@ -20,9 +23,11 @@ class _Verbs(Mapping[str, Command]):
     def __getitem__(self, spelling: str) -> Command:
         row = ROW_OF[spelling]
         commands = _commands_in(row.module)
-        if spelling == row.released and row.frozen:
+        if spelling != row.released:
+            return commands[row.name]
+        if row.frozen:
             commands |= _commands_in(f"released.{row.frozen}")
-        command = commands[row.name]
+        command = replace(commands[row.name], may_ignore=partial(are_harmless, spelling))
         return command if spelling == row.name else command.spelled(spelling)
 
     def __iter__(self) -> Iterator[str]:

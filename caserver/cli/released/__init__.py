@@ -3,7 +3,6 @@
 Only the dispatcher loads these modules. A module with ``COMMANDS`` is named in the rows of ``caserver.commands``.
 
 printer   what all released spellings share: errors as Consul and Go word them, long lists, no colour
-arguments the stray arguments that cause only a warning
 phrases   the released wording of each action and usage error
 acl       times and deletions below `acl`; its commands are in auth_methods, bootstrap, hosts, policies and tokens
 raft      `operator raft`
