@@ -40,6 +40,24 @@ WINGS = {
 }
 # The rooms of a wing, top to bottom. Imports go downwards, or stay within one room.
 ROOMS = {
+    "cli": (
+        "dispatch",
+        "released",
+        "secret",
+        "setup",
+        "storage",
+        "programs",
+        "page",
+        "access",
+        "ca",
+        "cluster",
+        "manual",
+        "files",
+        "calls",
+        "printers",
+        "frame",
+        "wording",
+    ),
     "server": (
         "daemon",
         "api",
@@ -246,7 +264,8 @@ def layer_fault(importer: str, imported: str) -> str | None:
     if wing(importer) != wing(imported):
         is_allowed = wing(imported) in {*WINGS[wing(importer)], "commands", "errors", "former"}
     else:
-        is_allowed = wing(importer) not in ROOMS or floor(importer) <= floor(imported)
+        is_entry = importer == "caserver.cli"  # ``main`` stands above the rooms
+        is_allowed = is_entry or wing(importer) not in ROOMS or floor(importer) <= floor(imported)
     return None if is_allowed else f"{importer} imports {imported}"
 
 
@@ -385,6 +404,7 @@ def test_packages_export_few_names() -> None:
     [
         ("caserver.server.state.machine.apply", "caserver.server.authority.rotation.plan"),  # upwards
         ("caserver.common.environment", "caserver.common.backoff"),  # upwards between two files
+        ("caserver.cli.ca.revoke", "caserver.cli.released.revoke"),  # only the dispatcher chooses a spelling
         ("caserver.server.state.machine.apply", "caserver.server.state.views.links"),
         ("caserver.server.api.call", "caserver.client.client"),  # between wings
         ("caserver.server.api.call", "caserver.host.workload.files"),
