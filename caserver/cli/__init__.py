@@ -1,7 +1,21 @@
 """The command line.
 
-This wing may import all others. A command loads only its own module (``verbs``), and the server or a host's program
-only when it runs them.
+``caserver.commands`` names the module of each command. Imports go down this list.
+
+* ``dispatch``: finds the command, chooses the printer of its spelling, and sets the exit code; begin there.
+* ``released/``: the frozen output of the long spellings, such as ``connect ca rotate``.
+* ``secret/``: changes, seals and imports the cluster secret. ``setup/``: ``init``, ``install`` and ``uninstall``.
+* ``storage/``: ``backup``, ``restore``, ``recover``, ``migrate`` and ``audit verify``.
+* ``programs/``: ``server``, ``workload``, ``signer``, ``validate`` and ``reload``. ``page/``: ``ui``.
+* ``access/``: tokens, policies, logins, hosts and ``review``.
+* ``ca/``: ``status``, ``doctor``, ``rotate``, ``revoke``, and the commands for roots, leaves, services and partners.
+* ``cluster/``: the list of servers, ``upgrade``, and the keys in use. ``manual/``: help and completion.
+* ``files/``: the files that commands read and write. ``calls/``: address, token, requests and retries.
+* ``printers/``: tables, JSON, colour and progress. ``frame/``: flags and failures.
+  ``wording/``: the words that all commands share.
+
+This wing may import all others. A command loads only its own module (``frame.verbs``), and the server or a host's
+program only when it runs them.
 """
 
 from __future__ import annotations

@@ -1,5 +1,12 @@
 """The rules of health, without I/O. The servers apply them; a command does so only for a server of an older release.
 
-``codes`` declares every finding. ``facts`` lists what the rules read, and ``judgement`` turns it into one verdict, with the rules
-in ``cluster``, ``trials``, ``chains``, ``holders`` and ``algorithms``. This wing may import ``pki``, ``common`` and ``errors``.
+* ``codes``: every finding, with its severity and remedy; begin there.
+* ``facts``: what the rules read. ``judgement``: turns it into one verdict.
+  ``sightings``: ends the grace of a fault of unknown age.
+* ``cluster``: the rules for servers, releases and cleanups.
+  ``trials``: for each server's own problems, and whether it can sign.
+* ``chains``: whether services accept new leaves. ``holders``: who is behind or failing.
+  ``algorithms``: what is post-quantum.
+
+This wing may import ``pki``, ``common`` and ``errors``.
 """

@@ -8,18 +8,18 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
   ``post_quantum/``: ML-DSA.
 * ``csr``: makes and checks CSRs. ``subjects``: parses a subject. ``key_proof``: a kubelet's proof in place of a CSR.
 * ``serials``: serial numbers. ``key_marks``: the digest of the key in them. ``sizes``: the size limit of a chain.
-* ``spiffe``: valid trust domains and SPIFFE IDs. ``dns_names``: templates of DNS names. ``granted_names``: the spelling
-  of granted names.
-* ``chain``: checks a provider's leaf, and connects old and new roots. ``carried_path``: the cross-signed certificates
-  of a new leaf.
-* ``one_path``: reduces a chain for verifiers that search no path. ``proof``, ``handshakes``: test a rotation with TLS
-  in memory.
+* ``spiffe``: valid trust domains and SPIFFE IDs. ``dns_names``: templates of DNS names.
+  ``granted_names``: the spelling of granted names.
+* ``chain``: checks a provider's leaf, and connects old and new roots.
+  ``carried_path``: the cross-signed certificates of a new leaf.
+* ``one_path``: reduces a chain for verifiers that search no path.
+  ``proof``, ``handshakes``: test a rotation with TLS in memory.
 * ``operator_root``: refuses an unfit ``RootCert``. ``given_chain``: orders and checks the chain from an external CA.
 * ``paths``, ``name_constraints``: what Go and OpenSSL reject. ``x509_svid``: the SPIFFE rules for a peer's certificate.
-* ``java_paths``, ``java_names``, ``java_policies``: what only Java rejects. ``java_crash``: name constraints that crash
-  it.
-* ``diagnosis``: why a certificate is rejected. ``peer_roots``: which roots a TLS server trusts. ``checks``: the result
-  of such a check.
+* ``java_paths``, ``java_names``, ``java_policies``: what only Java rejects.
+  ``java_crash``: name constraints that crash it.
+* ``diagnosis``: why a certificate is rejected. ``peer_roots``: which roots a TLS server trusts.
+  ``checks``: the result of such a check.
 * ``tls``: versions and ciphers of all TLS contexts. ``ca_list``: the signed list of the CAs of HTTPS.
 * ``jws``: signatures and algorithms of JWTs. ``jwt_svid``, ``jwt_key``: the validation and keys of JWT-SVIDs.
   ``cloud_limits``: what clouds accept.

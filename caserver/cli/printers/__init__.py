@@ -1,1 +1,9 @@
-"""Everything that writes to the terminal."""
+"""Everything that writes to the terminal.
+
+Begin with ``output``.
+
+* ``output``: messages, warnings and tables, with control characters escaped.
+  ``streams``: handles output that cannot be written.
+* ``results``: one result, as text or JSON. ``lists``: one line for each item, with short IDs.
+* ``colour``: when colour is used. ``progress``: the display that is redrawn in place.
+"""

@@ -2,15 +2,16 @@
 
 Only the dispatcher loads these modules. A module with ``COMMANDS`` is named in the rows of ``caserver.commands``.
 
-printer   what all released spellings share: errors as Consul and Go word them, long lists, no colour
-phrases   the released wording of each action and usage error
-acl       times and deletions below `acl`; its commands are in auth_methods, bootstrap, hosts, policies and tokens
-raft      `operator raft`
-https_ca  `operator keyring https-ca`
-change    rotate, set-config and the other changes of the CA
-revoke    revoke
-holders   tables, counts and progress of holders
-leaves    `connect ca leaf` and `sign`
-secret    the waits of `operator keyring change`
-snapshot  `snapshot save` and `restore`
+* ``printer``: what all released spellings share: errors as Consul and Go word them, long lists, no colour.
+* ``phrases``: the released wording of each action and usage error.
+* ``auth_methods``, ``bootstrap``, ``hosts``, ``policies``, ``tokens``: the commands below ``acl``.
+  ``acl``: their times and deletions.
+* ``change``: ``connect ca rotate``, ``set-config`` and the other changes of the CA. ``revoke``: ``connect ca revoke``.
+  ``holders``: their tables and progress.
+* ``status``, ``doctor``: the same words below ``connect ca``. ``review``: ``operator review``.
+  ``checkup``: how the last two look at the CA.
+* ``leaves``: ``connect ca leaf`` and ``sign``. ``service_list``: ``connect ca leaves``.
+  ``snapshot``: ``snapshot save`` and ``restore``.
+* ``raft``: ``operator raft``. ``https_ca``: ``operator keyring https-ca``.
+  ``secret``: the waits of ``operator keyring change``.
 """

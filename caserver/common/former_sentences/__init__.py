@@ -4,5 +4,4 @@ The patterns describe what releases have sent, so a new wording never changes th
 
 * ``errors``: the bodies of error answers.
 * ``notes``: steps and warnings.
-* ``health``: the reasons of findings.
 """

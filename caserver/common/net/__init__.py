@@ -1,4 +1,14 @@
 """Listening sockets with limits, so that unauthenticated clients cannot exhaust a server.
 
-Begin with ``listening``. ``open_connections`` chooses the connection that is closed when all places are taken.
+Begin with ``listening``.
+
+* ``listening``: the limits of a listener. ``open_connections``: which connection is closed when all places are taken.
+* ``acceptor``: the accept loop. ``descriptors``: shares the limit of open files.
+  ``throttle``: limits repeated log lines.
+* ``slow_readers``: bounds the memory of unsent answers. ``tls_memory``: that of idle TLS connections.
+* ``unix_socket``: owner and mode of a socket. ``web_server``: aiohttp behind a listener.
+  ``service_manager``: notifies systemd.
+* ``proxy``: reads ``HTTPS_PROXY`` and ``NO_PROXY``. ``host_port``: writes an address.
+  ``tls_errors``: the names of failed handshakes.
+* ``error_headers``: carry the code and values of an error. ``signs_of_life``: the interim answers of a long query.
 """

@@ -1,1 +1,4 @@
-"""Logs and metrics."""
+"""Logs and metrics.
+
+* ``logs``: the format of log lines, without secrets. ``metrics``: the name of every metric, and Prometheus' format.
+"""

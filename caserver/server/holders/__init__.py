@@ -50,6 +50,6 @@ skip            one revocation may go on without a process   in the state, until
 * ``report_table``: stores the reports. ``announcements``: which agents have promised reports.
 * ``receipt_eviction``: which receipts a full table drops.
 * ``pods``: which leaves a pod uses, and when it gets new ones. ``pod_table``: the index of their receipts.
-* ``progress``: which services have followed a rotation. ``reissue``: over how many seconds a rotation replaces the
-  leaves.
+* ``progress``: which services have followed a rotation.
+  ``reissue``: over how many seconds a rotation replaces the leaves.
 """

@@ -10,15 +10,15 @@ A command travels this way:
 
 Where to look:
 
-* ``thread``: the thread of Raft. ``mailbox``: the calls to it. ``replicated_log``: drives the ticks. ``ports``: the
-  interfaces.
-* ``engine``: one server without I/O. ``seam``: all that touches pysyncobj. ``messages``, ``entries``: what is sent and
-  stored.
+* ``thread``: the thread of Raft. ``mailbox``: the calls to it. ``replicated_log``: drives the ticks.
+  ``ports``: the interfaces.
+* ``engine``: one server without I/O. ``seam``: all that touches pysyncobj.
+  ``messages``, ``entries``: what is sent and stored.
 * ``elections``: timeouts, pre-votes and votes. ``obstacle``: explains why a new cluster has no leader.
-* ``members``: who has a vote. ``changes``: when a server may be added or removed. ``reads``: when a leader may answer
-  from its state.
+* ``members``: who has a vote. ``changes``: when a server may be added or removed.
+  ``reads``: when a leader may answer from its state.
 * ``replication``: catches followers up. ``peers``: what is known of each. ``status``: the figures for operators.
-* ``compaction``: replaces old entries by a snapshot, and compares hashes. ``stored_keys``: clears a former secret from
-  the disk.
+* ``compaction``: replaces old entries by a snapshot, and compares hashes.
+  ``stored_keys``: clears a former secret from the disk.
 * ``links/``: the connections. ``storage/``: the data directory.
 """
