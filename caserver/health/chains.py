@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.health.codes import CODES, finding
+from caserver.health.codes import finding
 from caserver.health.facts import Facts
 from caserver.health.holders import holder_counts, is_anyone_behind
 from caserver.pki.checks import Check, Severity
@@ -24,11 +24,11 @@ def check_chains(facts: Facts) -> list[Check]:
     """
     if facts.revocation and facts.revocation.get("Step") == "shorten":
         return []  # on purpose, and advice to withdraw a root would skip its waits
-    chains = _coded(facts.chains or _check_bundle(facts))
+    chains = with_code(facts.chains or _check_bundle(facts))
     holders = facts.holders
     if chains.severity is not Severity.FAILURE or not holders or is_anyone_behind(holders):
         return [chains]
-    of_active = _coded(_check_bundle(facts, all_know_active=True))
+    of_active = with_code(_check_bundle(facts, all_know_active=True))
     if of_active.severity is Severity.FAILURE:  # no withdrawal helps, and chains may name the active root
         return [chains]
     if holders["Confirmed"] and not (holders["Written"] or holders["Unable"]):
@@ -47,10 +47,9 @@ def _check_bundle(facts: Facts, *, all_know_active: bool = False) -> Check:
     return check_bundle(convert(facts.bundle, TrustBundle), facts.now, all_know_active=all_know_active)
 
 
-def _coded(check: Check) -> Check:
+def with_code(check: Check) -> Check:
+    """Return a check of the trust bundle as a finding, unless it has passed."""
     if not check.remedy:
         return check
-    code = "ChainsDoubtful" if check.is_warning else "ChainsRejected"
-    if check.remedy == CODES[_UNREACHED].remedy:  # an older server sends no code
-        code = _UNREACHED
+    code = check.code or ("ChainsDoubtful" if check.is_warning else "ChainsRejected")
     return finding(code, check.name, check.result, check.remedy, fails_at=check.fails_at)

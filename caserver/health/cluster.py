@@ -8,6 +8,7 @@ from datetime import datetime
 from math import inf
 from typing import TYPE_CHECKING
 
+from caserver.common.former_sentences.health import read_details
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import READY_CODES, finding
@@ -89,12 +90,18 @@ def check_problems(name: str, degraded: Iterable[Degradation]) -> list[Check]:
 
 def check_problem(name: str, problem: Degradation, lasted: float = inf) -> Check:
     """Return one problem as a finding. ``lasted`` is its age in seconds."""
-    return finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=lasted)
+    found = finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=lasted)
+    return found._replace(command=read_details(problem).command)
+
+
+def subjects_of(code: str, degraded: Iterable[Degradation]) -> set[str]:
+    """Return the subjects of the problems with this code."""
+    return {read_details(problem).subject for problem in degraded if problem["Code"] == code}
 
 
 def check_cleanups(cleanups: Iterable[Cleanup], degraded: Iterable[Degradation]) -> list[Check]:
     """Warn of each cleanup that is held back: the answer of ``/v1/connect/ca/cleanup``. A failed one is in ``degraded``."""
-    failed = " ".join(each["Reason"] for each in degraded if each["Code"] == "CleanupOwed")
+    failed = subjects_of("CleanupOwed", degraded)
     return [
         finding(
             "CleanupHeld",
@@ -103,7 +110,7 @@ def check_cleanups(cleanups: Iterable[Cleanup], degraded: Iterable[Degradation])
             f"to keep it, or after you have removed it yourself, run: caserver connect ca cleanup forget {each['ID']}",
         )
         for each in cleanups
-        if each["Reason"] and f"cleanup {each['ID']} " not in failed
+        if each["Reason"] and each["ID"] not in failed
     ]
 
 

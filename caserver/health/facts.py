@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from caserver.common.answers.servers import Degradation, Health, Keyring, ServerHealth
     from caserver.common.answers.upgrade import UpgradeStatus
 
-NOT_TRIED = "not tried yet"
 HOSTS = "the hosts"
 REPORTS = "the reports of workload agents"
 
@@ -51,6 +50,7 @@ class Condition(NamedTuple):
     untried: str  # why it is unknown whether it can sign
     serves_https: bool
     writes_backups: bool
+    is_trial_due: bool = False  # it is untried only for the moment
 
 
 class ManagementToken(NamedTuple):

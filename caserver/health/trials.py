@@ -7,7 +7,7 @@ from math import inf
 
 from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problem
 from caserver.health.codes import READY_CODES, finding, has_grace, most_exact
-from caserver.health.facts import NOT_TRIED, Condition, Facts, Fault
+from caserver.health.facts import Condition, Facts, Fault
 from caserver.health.holders import revocation_remedy
 from caserver.pki.checks import Check
 
@@ -27,7 +27,7 @@ def check_reported(facts: Facts) -> list[Check]:
     checks += [*_of_this_server(facts)] or [Check(_HERE, "healthy")]
     if facts.revocation and facts.revocation.get("Finishes"):  # its remedy then depends on what blocks it
         remedy = revocation_remedy(facts.revocation)
-        checks = [check._replace(remedy=remedy) if check.code == REVOKING else check for check in checks]
+        checks = [check._replace(remedy=remedy, command="") if check.code == REVOKING else check for check in checks]
     return most_exact(checks)
 
 
@@ -60,11 +60,11 @@ def _of_this_server(facts: Facts) -> Iterator[Check]:
 
 def _not_in_conditions(facts: Facts) -> Iterator[Check]:
     has_leader = any(condition.is_leader for condition in facts.conditions)
-    told = {fault.reason for condition in facts.conditions for fault in condition.faults}
+    told = {(fault.code, condition.server) for condition in facts.conditions for fault in condition.faults}
     for problem in facts.problems_of_ca:
         code = problem["Code"]
         if code not in READY_CODES:  # the released route has a failed trial only after its grace
-            if problem["Reason"] not in told:
+            if (code, problem.get("Subject")) not in told:
                 yield check_problem(_CA, problem)
         elif not has_grace(code):
             yield check_problem(_CA, problem)
@@ -101,9 +101,10 @@ def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:
     untried = {condition.server: condition.untried for condition in facts.conditions if condition.untried}
     untried |= dict.fromkeys(facts.unasked, "servers share their trials only after the upgrade is finished")
     untried |= dict.fromkeys(facts.silent, "it did not answer")
+    awaited = {*facts.silent, *(condition.server for condition in facts.conditions if condition.is_trial_due)}
     found = []
     for server, reason in sorted(untried.items()):
-        code = "ServerSilent" if server in facts.silent or reason == NOT_TRIED else "SigningNotChecked"
+        code = "ServerSilent" if server in awaited else "SigningNotChecked"
         found.append(finding(code, SIGNING, f"not checked on {server}: {reason}", lasted=0.0, subject=server))
     return found or _passed(facts, reported)
 

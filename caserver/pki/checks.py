@@ -35,6 +35,7 @@ class Check(NamedTuple):
     code: str = ""  # of a finding of the servers
     is_pending: bool = False
     subject: str = ""  # if a finding concerns one server, holder or certificate
+    command: str = ""  # the command in the result, if it is the whole repair
 
     @property
     def severity(self) -> Severity:

@@ -43,6 +43,7 @@ _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlive
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _GET_LEAF = "caserver connect ca leaf -cert-out=leaf.crt -key-out=leaf.key"
 _BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:"  # which gives no names of a host
+_UNREACHED = "FormerRootsUnreached"
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 
 
@@ -116,7 +117,7 @@ def check_bundle(bundle: TrustBundle, now: datetime, *, all_know_active: bool = 
     for root in accepting:
         anchor = load_certificate(root.pem)
         if fault := refusal(_issuers_under(anchor, issuers), chain, [anchor], bundle.trust_domain):
-            return _strict_check("chains", root, fault, now)
+            return _strict_check("chains", root, fault, now)._replace(code="" if root.active else _UNREACHED)
     return _check_new_chains(bundle, active, issuers, now) or _acceptance_check(sure, bundle)
 
 
@@ -155,7 +156,7 @@ def _refusal_check(refusing: list[Root], accepting: list[Root], now: datetime) -
     oldest = min(root.create_index for root in accepting)
     if all(root.create_index > oldest for root in refusing):  # every bundle with one of them has that older root
         return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
-    return Check("chains", problem, _FETCH_ROOTS, now)
+    return Check("chains", problem, _FETCH_ROOTS, now, code=_UNREACHED)
 
 
 def _within_overlap(

@@ -104,6 +104,7 @@ ROOMS = {
         "workers",
         "environment",
         "key_types",
+        "problems",
         "text",
         "answers",
     ),

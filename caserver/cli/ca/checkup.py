@@ -162,6 +162,7 @@ def _check_of(result: CheckResult) -> Check:
         code=result["Code"],
         is_pending=result["Severity"] == Severity.PENDING,
         subject=result["Subject"],
+        command=result["Command"],
     )
 
 

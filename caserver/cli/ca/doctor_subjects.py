@@ -22,6 +22,7 @@ from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.client.probe import Handshake, Probe, UnusableIdentity
 from caserver.common.net.host_port import PORT_MAX
 from caserver.common.text.fields import Secret
+from caserver.health.cluster import subjects_of
 from caserver.health.judgement import Judgement
 from caserver.pki import diagnosis, peer_roots
 from caserver.pki.checks import Check
@@ -52,7 +53,7 @@ def _bundle(api: API, checkup: Checkup) -> TrustBundle:
     """Return the roots, and mark those that ``ready`` reports as distrusted; it needs no token."""
     roots = checkup.facts.bundle["Roots"]
     problems = problems_of_server(api) if len(roots) > 1 else []
-    distrusted = " ".join(problem["Reason"] for problem in problems if problem["Code"] == "RootDistrusted")
+    distrusted = subjects_of("RootDistrusted", problems)
     return replace(
         decode(checkup.roots.body, type=TrustBundle),
         cluster_id=roots[0].get("ExternalTrustDomain", ""),

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
-
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.printers.output import left
 from caserver.cli.wording.references import translated
+from caserver.common.former_sentences.health import expiry_kind
+from caserver.common.problems import ExpiryKind
 from caserver.health.facts import NO_ACL_READ, TOO_OLD, Facts
 from caserver.pki.checks import Check, Severity
 
@@ -14,7 +14,21 @@ _TO_KNOW = {
     TOO_OLD.code: "to check everything, upgrade the servers: caserver help upgrading",
     NO_ACL_READ.code: "to check everything, use a token that also has acl:read: -token-file=FILE",
 }
-_AUTOMATIC = {"Remove": "removes", "Renew": "renews", "Replace": "replaces"}  # first words of actions in the forecast
+# The events that are worth a word. An HTTPS certificate is renewed daily.
+_AUTOMATIC: dict[str, str] = {
+    ExpiryKind.ROOT: "replaces",
+    ExpiryKind.FORMER_ROOT: "removes",
+    ExpiryKind.INTERMEDIATE: "renews",
+    ExpiryKind.TOKEN: "renews",
+}
+# Remedies that refer to the command in the reason, with that command in its place.
+_WITH_COMMAND = {
+    "NotListed": "add it with `{}`, or stop it",
+    "RevocationUnfinished": "run `{}`, unless it is still running",
+    "RootDistrusted": "run `{}` with -dry-run to see which services break, then without",
+    "CANotYetValid": "check the clocks of the servers; then run `{}`",
+    "RotatedInFuture": "check the clocks of the servers; then run `{}`",
+}
 
 
 def next_step(verdict: Verdict) -> str:
@@ -49,7 +63,7 @@ def _next_event(facts: Facts) -> str:
         wait = left(event["ActAt"], facts.now)
         if not event["Automatic"]:
             return f"nothing to do for {wait}. Then {translated(_continued(event['Action']))}"
-        if (verb := _AUTOMATIC.get(event["Action"].partition(" ")[0])) and not event["Subject"].startswith("HTTPS"):
+        if verb := _AUTOMATIC.get(event.get("Kind") or expiry_kind(event["Subject"])):
             when = "Soon" if wait == "expired" else f"In {wait}"
             return f"nothing to do. {when}, caserver {verb} the {_continued(event['Subject'])}."
     return "nothing to do."
@@ -60,8 +74,6 @@ def _continued(text: str) -> str:
 
 
 def _remedy(check: Check) -> str:
-    """Return a remedy. If it refers to the command in the result, and that command is the whole repair, name it."""
-    _, has_command, command = check.result.rpartition("run: ")
-    if not has_command or ";" in command or "FILE" in command:
-        return check.remedy
-    return re.sub(r"the command( in the reason|(?= with -dry-run))", lambda _: f"`{command}`", check.remedy)
+    if check.command and check.code in _WITH_COMMAND:
+        return _WITH_COMMAND[check.code].format(check.command)
+    return check.remedy

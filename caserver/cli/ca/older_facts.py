@@ -14,6 +14,7 @@ from caserver.cli.calls.retries import status_of
 from caserver.cli.cluster.upgrade import NoLevels, read_upgrade
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
+from caserver.common.former_sentences.health import chains_code
 from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, TOO_OLD, Facts, Gap, ManagementToken
 from caserver.pki.checks import Check
@@ -47,7 +48,9 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
         _add_holders(api, facts, query)
     if found := optional(api, routes.GET_CA_CHAINS, stale=""):
         fails_at = datetime.fromisoformat(found["FailsAt"]) if found["FailsAt"] else None
-        facts.chains = Check("chains", found["Result"], found["Remedy"], fails_at, found["IsWarning"])
+        facts.chains = Check(
+            "chains", found["Result"], found["Remedy"], fails_at, found["IsWarning"], chains_code(found)
+        )
     if with_key_exchange or has_unusual_root(facts.bundle["Roots"]):
         facts.algorithms = optional(api, routes.GET_CA_ALGORITHMS, stale="")
 

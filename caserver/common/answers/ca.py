@@ -83,6 +83,7 @@ class Expiry(TypedDict):
     Automatic: bool
     Problem: str
     Urgent: bool
+    Kind: str
 
 
 class Forecast(TypedDict):

@@ -12,3 +12,4 @@ class ChainCheck(TypedDict):
     Remedy: str
     FailsAt: str | None
     IsWarning: bool
+    Code: str

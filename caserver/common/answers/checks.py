@@ -32,6 +32,7 @@ class CheckResult(TypedDict):
     Result: str
     Remedy: str
     FailsAt: str | None
+    Command: str
 
 
 class Checks(TypedDict):

@@ -65,6 +65,8 @@ class Degradation(TypedDict):
 
     Code: str
     Reason: str
+    Subject: NotRequired[str]
+    Command: NotRequired[str]
 
 
 class Health(TypedDict):

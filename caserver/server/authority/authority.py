@@ -345,10 +345,10 @@ class Authority:
             found.append(("ClockSkew", fault))
         found += validity_problems(self._log.state, epoch_seconds(self._clock), is_clock_trusted=fault is None)
         found += [*self._maintenance.problems, *self._health.latest.problems]
-        unique: dict[str, str] = {}
-        for code, reason in found:
-            unique.setdefault(code, reason)
-        return tuple(unique.items())
+        unique: dict[str, tuple[str, str]] = {}
+        for problem in found:
+            unique.setdefault(problem[0], problem)
+        return tuple(unique.values())
 
     @property
     def ability(self) -> Ability:
@@ -479,7 +479,7 @@ class Authority:
 
     async def _read_forecast(self, caller: Caller, request: ReadForecast) -> ForecastRead:
         await self._read_index(caller, ReadIndex(consistent=request.consistent))
-        return ForecastRead(self.expiries)
+        return ForecastRead.at_level(self._log.state.level, self.expiries)
 
     async def _sign(self, caller: Caller, request: SignLeaves) -> LeavesSigned:
         self.clock_guard.require()

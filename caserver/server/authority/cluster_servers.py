@@ -6,11 +6,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import structlog
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
+from caserver.common.problems import Details, Problem, details_of
 from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import LIMIT
@@ -32,6 +34,7 @@ from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
 from caserver.server.raft.status import PeerStatus, RaftStatus
 from caserver.server.replication.log import Log, Raft
+from caserver.server.state.stored.level_numbers import CODES_LEVEL
 
 TRAILING_MAX = 250  # log entries that a healthy server may lack (Consul: MaxTrailingLogs)
 UNHEARD = -1.0  # last_contact of a server that has not answered since this server started
@@ -87,14 +90,20 @@ class ClusterServers:
         if not status.leadership.is_leader:
             raise NotLeader("this server is not the leader")
         problems = (*self._problems(), *_wrong_clocks(status))
-        found = replace(servers(status, now=self._clock.now().timestamp()), problems=problems)
+        found = replace(
+            servers(status, now=self._clock.now().timestamp()), problems=problems, details=self._details(problems)
+        )
         return found if self._log.state.level >= AddPeer.operation.level else ServersRead(found.servers, found.problems)
 
     async def _read_certificates(self, _caller: Caller, _request: ReadCertificates) -> ForecastRead:
-        return ForecastRead(tuple(self._certificates()))
+        return ForecastRead.at_level(self._log.state.level, self._certificates())
 
     async def _read_problems(self, _caller: Caller, _request: ReadProblems) -> ProblemsRead:
-        return ProblemsRead(tuple(self._degraded()), self._seals_secret())
+        problems = tuple(self._degraded())
+        return ProblemsRead(problems, self._seals_secret(), self._details(problems))
+
+    def _details(self, problems: Iterable[Problem]) -> tuple[Details, ...] | UnsetType:
+        return tuple(map(details_of, problems)) if self._log.state.level >= CODES_LEVEL else UNSET
 
     async def _add(self, request: AddPeer, _attempt: Attempt) -> PeersChanged:
         leadership, address = self._log.leadership, ServerAddress(request.host, request.port)

@@ -14,6 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.problems import Problem
 from caserver.pki.post_quantum.library import TLSLibrary, own_library
 from caserver.server.acl.gate import Gate, TokenHasher
 from caserver.server.acl.permissions import Caller
@@ -49,7 +50,7 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
 from caserver.server.daemon.backup_schedule import BackupSchedule
-from caserver.server.daemon.health import Health, Problem, Validity, trust_problems
+from caserver.server.daemon.health import Health, Validity, trust_problems
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.keys.https_ca import HttpsCA
@@ -244,7 +245,7 @@ def assemble(
         problems=lambda: (*problems(), *authority.problems_of_others(named=True), *conditions.failures()),
         certificates=certificates,
         record=audit.changed_by_caller,
-        degraded=lambda: [*((each.code, each.reason) for each in health.readiness().degraded), *conditions.failures()],
+        degraded=lambda: [*(found.problem for found in health.readiness().degraded), *conditions.failures()],
         seals_secret=lambda: settings().sealing is not None,
     )
     dispatcher = Dispatcher(

@@ -17,12 +17,12 @@ import structlog
 from caserver.common.awaiting import first
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, Workers
+from caserver.common.problems import Problem
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
 from caserver.server.audit.trail import Trail
 from caserver.server.config.snapshot_settings import SnapshotSettings
-from caserver.server.daemon.health import Problem
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
 from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups

@@ -11,6 +11,7 @@ from datetime import datetime
 import structlog
 
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.problems import Detailed, Problem, details_of
 from caserver.common.text.times import format_time
 from caserver.health.codes import ELECTION_GRACE
 from caserver.health.facts import Fault
@@ -34,7 +35,6 @@ STALLED_AFTER = 5.0  # seconds without a sign of life from the log until this se
 
 _log = structlog.get_logger("caserver.agent.health")
 
-Problem = tuple[str, str]  # code and reason
 Validity = tuple[datetime, datetime]  # first and last instant of a certificate
 
 
@@ -88,7 +88,7 @@ class Health:
             await self._log.changed(_is_listed, seen=True)
             await self._clock.sleep(UNLISTED_FOR)
             if not self._log.leadership.is_listed:
-                _log.warning("this server is not ready", reason=_unlisted(self._log.leadership))
+                _log.warning("this server is not ready", reason=_unlisted(self._log.leadership)[1])
             await self._log.changed(_is_listed, seen=False)
 
     def expiring(self) -> tuple[Expiry, ...]:
@@ -138,7 +138,7 @@ class Health:
             ready = ready and ("CertificateInvalid" not in dict(found) or not self._needs_https())
         now = epoch_seconds(self._clock)
         expiring = tuple(documents.Expiry.of(each, now) for each in self.expiring())
-        return Readiness(ready, tuple(Degradation(code, reason) for code, reason in found), expiring)
+        return Readiness(ready, tuple(Degradation(*problem, *details_of(problem)) for problem in found), expiring)
 
     def membership_faults(self) -> list[Fault]:
         """Return the problems of ``readiness`` that each start or election causes for a moment, with their ages."""
@@ -154,7 +154,7 @@ class Health:
         if leadership.obstacle is not None:
             return [("NotFounded", leadership.obstacle)]
         if not leadership.is_listed:
-            return [("NotListed", _unlisted(leadership))]
+            return [_unlisted(leadership)]
         if leadership.is_leader:  # a follower does not judge the others
             silent = (name for name, seconds in leadership.silences.items() if seconds > STALLED_AFTER)
             faults = dict.fromkeys(silent, "does not answer the leader and may hang: restart it")
@@ -174,26 +174,34 @@ def _is_listed(_: CAState, leadership: Leadership) -> bool:
     return leadership.is_listed
 
 
-def _unlisted(leadership: Leadership) -> str:
+def _unlisted(leadership: Leadership) -> Problem:
     if leadership.is_removed:
-        return "this server was removed from the list of servers, and stops"
+        return "NotListed", "this server was removed from the list of servers, and stops"
     command = add_peer_command(leadership.node, leadership.addresses.get(leadership.node, "HOST:PORT"))
-    return f"this server is not on the list of servers, so it has no vote; run: {command}"
+    reason = f"this server is not on the list of servers, so it has no vote; run: {command}"
+    return Detailed.of("NotListed", reason, command=command)
 
 
 def trust_problems(state: CAState) -> list[Problem]:
     """Report an unfinished revocation, and each distrusted root that is still in the trust bundle."""
-    unfinished = f"services still accept stolen leaves; {_way_on(state)}"
-    found = [("RevocationUnfinished", unfinished)] if is_unfinished(state) else []
-    reason = "proxies still trust a root whose key is compromised; run: caserver connect ca withdraw"
-    return found + [("RootDistrusted", f"{reason} {root.id}") for root in state.roots if root.distrusted_at is not None]
+    found = [_unfinished(state)] if is_unfinished(state) else []
+    return found + [_distrusted(root.id) for root in state.roots if root.distrusted_at is not None]
 
 
-def _way_on(state: CAState) -> str:
+def _distrusted(root_id: str) -> Problem:
+    command = f"caserver connect ca withdraw {root_id}"
+    reason = f"proxies still trust a root whose key is compromised; run: {command}"
+    return Detailed.of("RootDistrusted", reason, subject=root_id, command=command)
+
+
+def _unfinished(state: CAState) -> Problem:
+    danger = "services still accept stolen leaves"
     course = course_of(state)
     if course and not course.is_held:
-        return "the leader finishes the revocation when the holders have followed"
-    return f"{'the revocation is on hold; ' if course else ''}run: caserver connect ca revoke -continue"
+        return "RevocationUnfinished", f"{danger}; the leader finishes the revocation when the holders have followed"
+    command = "caserver connect ca revoke -continue"
+    hold = "the revocation is on hold; " if course else ""
+    return Detailed.of("RevocationUnfinished", f"{danger}; {hold}run: {command}", command=command)
 
 
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:

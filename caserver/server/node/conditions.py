@@ -10,7 +10,7 @@ from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
 from caserver.health.codes import READY_CODES, finding, has_grace, replaced_code
-from caserver.health.facts import NOT_TRIED, Condition, Fault
+from caserver.health.facts import Condition, Fault
 from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
@@ -62,7 +62,7 @@ class Conditions:
             fetches = [self._key_sets.fetch_now()] if self._log.leadership.is_leader else []
             openings = [self._secret_trial.run()] if self._secret_trial else []
             await asyncio.gather(self._authority.try_signing(), *fetches, *openings)
-        elif self._authority.ability.unchecked == NOT_TRIED:  # in the second after a start, an election or a change
+        elif self._authority.ability.is_due:  # in the second after a start, an election or a change
             await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
         settings = self._settings()
         return Condition(
@@ -72,6 +72,7 @@ class Conditions:
             untried=self._authority.ability.unchecked,
             serves_https=settings.tls is not None and bool(settings.ports.https),
             writes_backups=settings.snapshot.dir is not None,
+            is_trial_due=self._authority.ability.is_due,
         )
 
     async def of_other(self, server: str, request: ReadCondition) -> Condition | None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 
 import msgspec
 
 from caserver.common.notes import Note
+from caserver.common.problems import ExpiryKind
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
@@ -27,7 +29,7 @@ from caserver.server.operations.request import (
     operation,
 )
 from caserver.server.operations.revocation import Details, Orders
-from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
+from caserver.server.state.stored.level_numbers import CODES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.model import Stolen
 
 LEAVES_MAX = 128  # in one message between servers, and in one batch of the log
@@ -368,12 +370,20 @@ class Expiry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     automatic: bool
     problem: str = ""  # why the automatic action fails now
     notice_from: int = 0  # no warning before: short-lived certificates are replaced late in their life
+    kind: ExpiryKind | msgspec.UnsetType = msgspec.UNSET  # sent from level 5 on
 
 
 class ForecastRead(Answer, frozen=True):
     """Everything that expires, as the server that answers knows it."""
 
     expiries: tuple[Expiry, ...]
+
+    @classmethod
+    def at_level(cls, level: int, expiries: Iterable[Expiry]) -> ForecastRead:
+        """Return the answer as all servers of a cluster at this level can read it."""
+        if level >= CODES_LEVEL:
+            return cls(tuple(expiries))
+        return cls(tuple(msgspec.structs.replace(expiry, kind=msgspec.UNSET) for expiry in expiries))
 
 
 @operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from caserver.common.notes import NO_NOTE, Note
+from caserver.common.problems import Details
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import MANAGEMENT, OPERATOR_READ, OPERATOR_WRITE
 from caserver.server.operations.request import (
@@ -57,6 +58,7 @@ class ServersRead(Answer, frozen=True):
     # From level 2 on. The addresses include those of connected servers that are not listed.
     addresses: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     list_index: int | msgspec.UnsetType = msgspec.UNSET
+    details: tuple[Details, ...] | msgspec.UnsetType = msgspec.UNSET  # of each problem, from level 5 on
 
 
 @operation(OPERATOR_READ, READ_TIMEOUT, writes=Writes.NOTHING)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import msgspec
+
+from caserver.common.problems import Details
 from caserver.health.facts import Condition
 from caserver.server.operations.request import (
     PEER_TIMEOUT,
@@ -19,6 +22,7 @@ class ProblemsRead(Answer, frozen=True):
 
     problems: tuple[tuple[str, str], ...]
     seals_secret: bool | None = None  # it has the setting cluster_secret_seal; None: unknown
+    details: tuple[Details, ...] | msgspec.UnsetType = msgspec.UNSET  # of each problem, from level 5 on
 
 
 @operation(None, PEER_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=4)

@@ -33,6 +33,7 @@ export async function ask(path, { method = 'GET', body, signal, timeout = TIMEOU
   const data = type.startsWith('application/json') ? JSON.parse(text) : null;
   return {
     ok: response.ok, status: response.status, text: text.trim(), data, index: Number(response.headers.get('X-Consul-Index')),
+    error: response.headers.get('X-Caserver-Error'),
     asksForLogin: response.headers.get('X-Caserver-Login') === 'required',
   };
 }

@@ -45,7 +45,7 @@ async function logIn(secret) {
       restart();
       return;
     }
-    patch($('door-fault'), answer.text.includes('ACL not found') ? await whyUnknown() : answer.text);
+    patch($('door-fault'), answer.error === 'UnknownToken' ? await whyUnknown() : answer.text);
   } catch {
     patch($('door-fault'), 'The server does not answer.');
   }

@@ -24,7 +24,7 @@ function backups() {
   const { Backups: own, Node: node } = seen.status?.data ?? {};
   if (!own) return null;
   if (!own.Enabled) return h('p', { class: 'soft note' }, `Automatic backups are off on ${node}.`);
-  const fails = seen.ready?.data?.Degraded?.some(({ Code, Reason }) => Code === 'BackupOverdue' && Reason.startsWith(`${node} `));
+  const fails = seen.ready?.data?.Degraded?.some(({ Code }) => Code === 'BackupOverdue');
   const at = Date.parse(own.LastAt), last = own.LastAt ? [stamp(at), `, ${relative(Math.min(at, serverTime() - 1))}`] : 'none yet';
   return h('p', { class: `note ${fails ? toneOfCode('BackupOverdue') : 'soft'}` },
     fails ? `Automatic backups fail on ${node}. Last good one: ` : `Last automatic backup on ${node}: `, last, '.');

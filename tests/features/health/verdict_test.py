@@ -181,7 +181,7 @@ async def test_a_token_sees_only_what_it_may_read(site):
     found = await site.checks("?details", token)
 
     assert (found["Verdict"], found["Details"]["Hosts"]) == ("unknown", None)
-    assert found["NotChecked"] == [{"Subject": "the hosts", "Reason": "the token lacks acl:read"}]
+    assert found["NotChecked"] == [{"Subject": "the hosts", "Reason": "the token lacks acl:read", "Code": "NoACLRead"}]
     assert "backups" in str(found["Findings"])
     assert "writes no automatic backups" not in str(found)
     assert "the hosts: the token lacks acl:read" in (await site.run("doctor", token))[1]

@@ -35,6 +35,7 @@ class CheckResult(Document, frozen=True):
     result: str
     remedy: str
     fails_at: Annotated[datetime | None, Meta(description="When the problem makes something fail; it may be past.")]
+    command: Annotated[str, Meta(description="The command in the result, if it is the whole repair. Otherwise empty.")]
 
 
 class UncheckedPart(Document, frozen=True):
@@ -113,6 +114,15 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
 
 def _results(checks: Iterable[Check]) -> tuple[CheckResult, ...]:
     return tuple(
-        CheckResult(check.code, check.severity, check.name, check.subject, check.result, check.remedy, check.fails_at)
+        CheckResult(
+            check.code,
+            check.severity,
+            check.name,
+            check.subject,
+            check.result,
+            check.remedy,
+            check.fails_at,
+            check.command,
+        )
         for check in checks
     )

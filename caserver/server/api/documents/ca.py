@@ -17,8 +17,10 @@ from typing import Annotated, Any, Self, TypeVar
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from caserver.common.former_sentences.health import expiry_kind
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import LISTED_MAX, Note, NoteValue
+from caserver.common.problems import ExpiryKind
 from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fields, with_go_durations
 from caserver.errors import InvalidRequest
@@ -399,6 +401,7 @@ class Expiry(Document, frozen=True):
     automatic: Annotated[bool, Meta(description="Whether caserver acts by itself.")]
     problem: Annotated[str, Meta(description="Why the automatic action fails now.")]
     urgent: Annotated[bool, Meta(description="Whether a person must act within a week.")]
+    kind: Annotated[str, Meta(description=f"One of {', '.join(ExpiryKind)}.")]
 
     @classmethod
     def of(cls, expiry: ca.Expiry, now: int) -> Expiry:
@@ -411,6 +414,7 @@ class Expiry(Document, frozen=True):
             automatic=expiry.automatic,
             problem=expiry.problem,
             urgent=is_urgent(expiry, now),
+            kind=expiry.kind or expiry_kind(expiry.subject),
         )
 
 

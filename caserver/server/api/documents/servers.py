@@ -6,7 +6,7 @@ There is no gossip: the log lists the servers, and its links tell which are aliv
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Annotated, Literal
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import release
 from caserver.common.net.host_port import host_port
+from caserver.common.problems import Detailed, Problem
 from caserver.common.text.fields import format_go_duration
 from caserver.server.api.documents.ca import Coded, Codes, Count, Document, Expiry, instant
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance
@@ -78,11 +79,18 @@ class Live(Document, frozen=True):
     live: bool = True
 
 
-class Degradation(Document, frozen=True):
+class Degradation(Document, frozen=True, omit_defaults=True):
     """Known problem of a server."""
 
     code: str
     reason: str
+    subject: Annotated[str, Meta(description="The ID of the root or cleanup, or the server whose trial fails.")] = ""
+    command: Annotated[str, Meta(description="The command in the reason, if it is the whole repair.")] = ""
+
+    @property
+    def problem(self) -> Problem:
+        """The same, as servers exchange it."""
+        return Detailed.of(self.code, self.reason, subject=self.subject, command=self.command)
 
 
 class Readiness(Document, frozen=True):
@@ -164,7 +172,7 @@ class Health(Document, frozen=True, omit_defaults=True):
     ] = ()
 
     @classmethod
-    def of(cls, found: ServersRead, cluster: Cluster) -> Health:
+    def of(cls, found: ServersRead, cluster: Cluster, degraded: Iterable[Degradation] = ()) -> Health:
         """Build the document."""
         servers = (
             ServerHealth(
@@ -187,7 +195,7 @@ class Health(Document, frozen=True, omit_defaults=True):
             healthy=are_healthy(found),
             failure_tolerance=failure_tolerance(found),
             servers=tuple(servers),
-            degraded=tuple(Degradation(code, reason) for code, reason in found.problems),
+            degraded=tuple(degraded),
         )
 
 

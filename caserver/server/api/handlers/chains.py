@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, json
 
 from caserver.common.environment import epoch_seconds
+from caserver.health.chains import with_code
 from caserver.pki.diagnosis import TrustBundle, check_bundle
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Document, Roots, instant
@@ -22,6 +23,7 @@ class ChainCheck(Document, frozen=True):
     remedy: Annotated[str, Meta(description="Empty if nothing is wrong.")]
     fails_at: Annotated[datetime | None, Meta(description="When the problem makes handshakes fail; it may be past.")]
     is_warning: Annotated[bool, Meta(description="Whether the problem concerns only some programs.")]
+    code: Annotated[str, Meta(description="The code of the finding; empty if nothing is wrong.")]
 
 
 async def get_chains(node: NodeView, call: Call) -> Reply:
@@ -29,5 +31,5 @@ async def get_chains(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     await fresh_state(node, call)
     served = json.decode(json.encode(Roots.of(node.log.state)), type=TrustBundle)  # as clients get it
-    found = check_bundle(served, instant(epoch_seconds(node.clock)))
-    return json_reply(node, call, ChainCheck(found.result, found.remedy, found.fails_at, found.is_warning))
+    found = with_code(check_bundle(served, instant(epoch_seconds(node.clock))))
+    return json_reply(node, call, ChainCheck(found.result, found.remedy, found.fails_at, found.is_warning, found.code))

@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 
 from msgspec.structs import replace
 
 from caserver.common.awaiting import first
+from caserver.common.former_sentences.health import details_in
 from caserver.common.net import error_headers
 from caserver.common.net.host_port import PORT_MAX, host_port
 from caserver.errors import CaserverError, ErrorCode, InvalidRequest, NoLeader, NotFound
+from caserver.health.codes import READY_CODES
 from caserver.server.acl.permissions import OPERATOR_READ, Caller
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Success, code_of, codes_of
@@ -21,6 +23,7 @@ from caserver.server.api.documents.servers import (
     AuditEntries,
     AuditEntry,
     Autopilot,
+    Degradation,
     Health,
     Keyring,
     KeyringHost,
@@ -52,6 +55,16 @@ from caserver.server.state.views.hosts import machine_methods
 from caserver.server.state.views.partner_views import lacking_authority
 
 AUDIT_ENTRIES = 20  # in an answer, by default
+_NAMING_THEIR_SERVER = {
+    "BackupNearLimit",
+    "BackupOverdue",
+    "CannotSignAsLeader",
+    "KeyUnreachable",
+    "SecretNotOpened",
+    "SecretNotSealed",
+    "SecretTrialFails",
+    "SigningFails",
+}
 _GIVEN_MAX = 300  # characters of a name or an address; valid ones are shorter
 _HOST_PORT = re.compile(r"(?:\[(.+)\]|([^:]+))(?::([0-9]{1,5}))?")
 _HOST = re.compile(r"[^%]+|.*:.*%[\w.-]{1,15}", re.ASCII)  # only an IPv6 address has a zone
@@ -206,13 +219,15 @@ async def health_of(node: NodeView, found: ServersRead) -> Health:
     )
     answered = list(zip(others, answers, strict=True))
     seals = {each.name: answer.seals_secret for each, answer in answered}
-    local = (
-        *of_keys,
-        *(_unnamed(answer, each, found) for each, answer in answered),
-        _plain_among_sealed(seals | {node.node_name: node.settings().sealing is not None}),
+    unsealed = _plain_among_sealed(seals | {node.node_name: node.settings().sealing is not None})
+    leader = next((server.name for server in found.servers if server.leader), "")
+    degraded = (
+        *_reported(found, leader),
+        *(Degradation(*problem) for problems in of_keys for problem in problems),
+        *(problem for server, answer in answered for problem in _unnamed(answer, server, found)),
+        *(Degradation(*problem) for problem in unsealed),
     )
-    found = replace(found, problems=tuple(dict.fromkeys(sum(local, found.problems))))
-    return Health.of(found, node.cluster)
+    return Health.of(found, node.cluster, dict.fromkeys(degraded))
 
 
 async def _ask_for_problems(node: NodeView, server: str) -> ProblemsRead:
@@ -229,14 +244,20 @@ async def _ask_for_problems(node: NodeView, server: str) -> ProblemsRead:
         return ProblemsRead(())
 
 
-def _unnamed(answer: ProblemsRead, server: ServerStatus, known: ServersRead) -> tuple[tuple[str, str], ...]:
-    """Return the problems of another server that the leader has not named. Each reason names the server."""
-    name, covered = server.name, {"ServerUnreachable", *(code for code, _ in known.problems if server.leader)}
-    return tuple(
-        (code, reason if re.search(rf"(^|\s){re.escape(name)}\s", reason) else f"on {name}: {reason}")
-        for code, reason in answer.problems
-        if code not in covered and (code, reason) not in known.problems
-    )
+def _reported(answer: ServersRead | ProblemsRead, server: str) -> Iterator[Degradation]:
+    """Yield the problems that one server has sent. It is itself the subject of its failed trials."""
+    all_details = answer.details or [details_in(*problem) for problem in answer.problems]
+    for (code, reason), details in zip(answer.problems, all_details, strict=True):
+        yield Degradation(code, reason, details.subject if code in READY_CODES else server, details.command)
+
+
+def _unnamed(answer: ProblemsRead, server: ServerStatus, known: ServersRead) -> Iterator[Degradation]:
+    """Yield the problems of another server that the leader has not named. Each reason names the server."""
+    covered = {"ServerUnreachable", *(code for code, _ in known.problems if server.leader)}
+    for found in _reported(answer, server.name):
+        if found.code not in covered and found.problem not in known.problems:
+            place = "" if found.code in _NAMING_THEIR_SERVER else f"on {server.name}: "
+            yield replace(found, reason=place + found.reason)
 
 
 def _plain_among_sealed(seals: Mapping[str, bool | None]) -> tuple[tuple[str, str], ...]:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.problems import Detailed
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
@@ -65,7 +66,8 @@ class Cleanups:
         for cleanup in self._log.state.cleanups:
             if error := self._error(cleanup):
                 remedy = f"to abandon it, run `caserver connect ca cleanup forget {cleanup.id}`"
-                found.append(("CleanupOwed", f"cleanup {cleanup.id} failed and will be retried: {error}; {remedy}"))
+                reason = f"cleanup {cleanup.id} failed and will be retried: {error}; {remedy}"
+                found.append(Detailed.of("CleanupOwed", reason, subject=cleanup.id))
         return tuple(found)
 
     def begin_term(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from caserver.common.problems import ExpiryKind
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.pki.certificates import describe
 from caserver.server.authority.upkeep.maintenance import Failures, renewal_at
@@ -45,7 +46,11 @@ def forecast(state: CAState, now: int, *, health: Health, failures: Failures) ->
     found += _cross_signed(state, active, now)
     if renewal is not None:
         subject, problem = "Intermediate certificate", failures.renewal
-        found.append(Expiry(subject, "Renew it", renewal, issuer_ends, automatic=True, problem=problem))
+        found.append(
+            Expiry(
+                subject, "Renew it", renewal, issuer_ends, automatic=True, problem=problem, kind=ExpiryKind.INTERMEDIATE
+            )
+        )
     found += _token(active.provider.capitalize(), health, now)
     return in_order(found)
 
@@ -59,13 +64,21 @@ def https_certificate(node: str, not_before: int, not_after: int) -> Expiry:
         expires_at=not_after,
         automatic=False,
         notice_from=_last_third(not_before, not_after),
+        kind=ExpiryKind.HTTPS,
     )
 
 
 def own_https_certificate(node: str, not_before: int, not_after: int) -> Expiry:
     """Return the expiry of an HTTPS certificate that the server has issued itself."""
     renewal = not_before + int((https_ca.BACKDATED + https_ca.RENEW_AFTER).total_seconds())
-    return Expiry(f"HTTPS certificate of {node}", "Renew the certificate", renewal, not_after, automatic=True)
+    return Expiry(
+        f"HTTPS certificate of {node}",
+        "Renew the certificate",
+        renewal,
+        not_after,
+        automatic=True,
+        kind=ExpiryKind.HTTPS,
+    )
 
 
 def in_order(expiries: Iterable[Expiry]) -> tuple[Expiry, ...]:
@@ -94,7 +107,9 @@ def is_urgent(expiry: Expiry, now: int) -> bool:
 def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: int) -> Expiry:
     subject, at = f"Root {_shown(root)}", rotation_at(state, now)
     if at is not None:
-        return Expiry(subject, "Replace it by a new root", at, expires, automatic=True, problem=problem)
+        return Expiry(
+            subject, "Replace it by a new root", at, expires, automatic=True, problem=problem, kind=ExpiryKind.ROOT
+        )
     if is_replaceable(state):
         action = "Rotate the root: caserver connect ca rotate"
     elif not root.custody.has_top_key:
@@ -106,31 +121,39 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: 
     # Later, the old root could not cross-sign the new one for long enough.
     latest = expires - min(link_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
     notice_from = _last_third(root.not_before, root.not_after)
-    return Expiry(subject, action, latest, expires, automatic=False, notice_from=notice_from)
+    return Expiry(subject, action, latest, expires, automatic=False, notice_from=notice_from, kind=ExpiryKind.ROOT)
 
 
 def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
     """Yield an external root, and the chain below it unless that ends with the root."""
 
-    def expiry(subject: str, below: str, starts: int, ends: int) -> Expiry:
+    def expiry(kind: ExpiryKind, subject: str, below: str, starts: int, ends: int) -> Expiry:
         action = f"Have the output of `caserver connect ca csr` signed{below}, then run: caserver connect ca install-chain FILE"
         if root.custody.is_at_provider:
             command = "rotate" if below else "renew-intermediate"
             action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver connect ca {command}"
         act_at = ends - min(max(EXTERNAL_LEAD, link_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
-        return Expiry(subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2)
+        return Expiry(
+            subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2, kind=kind
+        )
 
     if lineage(root).usable_until < root.not_after:
         yield expiry(
-            f"Intermediate below root {_shown(root)}", "", describe(lineage(root).given[0]).not_before, chain_ends
+            ExpiryKind.INTERMEDIATE,
+            f"Intermediate below root {_shown(root)}",
+            "",
+            describe(lineage(root).given[0]).not_before,
+            chain_ends,
         )
         chain_ends = root.not_after
-    yield expiry(f"Root {_shown(root)}", " below a new root", root.not_before, chain_ends)
+    yield expiry(ExpiryKind.ROOT, f"Root {_shown(root)}", " below a new root", root.not_before, chain_ends)
 
 
 def _former_root(root: CARoot, kept: int) -> Expiry:
     action = "Remove it: by then no leaf needs it"
-    return Expiry(f"Former root {_shown(root)}", action, kept + 1, root.not_after, automatic=True)
+    return Expiry(
+        f"Former root {_shown(root)}", action, kept + 1, root.not_after, automatic=True, kind=ExpiryKind.FORMER_ROOT
+    )
 
 
 def _cross_signed(state: CAState, active: CARoot, now: int) -> Iterator[Expiry]:
@@ -141,7 +164,7 @@ def _cross_signed(state: CAState, active: CARoot, now: int) -> Iterator[Expiry]:
             facts = describe(pem)
             root, issuer = (names.get(name, name) for name in (facts.subject, facts.issuer))
             subject, action = f"Root {root}, cross-signed by {issuer}", "Leave it out of new leaves"
-            yield Expiry(subject, action, until, facts.not_after, automatic=True)
+            yield Expiry(subject, action, until, facts.not_after, automatic=True, kind=ExpiryKind.CROSS_SIGNED)
 
 
 def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:
@@ -157,6 +180,7 @@ def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:
         expires_at=expires,
         automatic=renewal is not None,
         problem=causes[0] if overdue and causes else "",
+        kind=ExpiryKind.TOKEN,
     )
 
 

@@ -50,6 +50,7 @@ class Ability(Struct, frozen=True):
 
     symptoms: tuple[Symptom, ...]
     unchecked: str  # why no trial was made; empty if one was, or if there is no root yet
+    is_due: bool = False  # the first trial with the present role, issuer and configuration is still to come
 
 
 class Symptoms:

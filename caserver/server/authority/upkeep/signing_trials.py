@@ -16,7 +16,6 @@ import structlog
 from caserver.common.awaiting import first, shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Corrupt, NotInitialized
-from caserver.health.facts import NOT_TRIED
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.key_reach import KeyReach
@@ -78,8 +77,9 @@ class SigningTrials:
         if self._log.state.active_root is None:
             return Ability((), "")
         of_health = self._health.symptoms.present() if self._log.leadership.is_leader else ()
-        warnings = () if self._is_due else self._warnings.present()
-        return Ability((*self._failure(), *of_health, *warnings), NOT_TRIED if self._is_due else self._latest.unchecked)
+        if self._is_due:
+            return Ability((*self._failure(), *of_health), "not tried yet", is_due=True)
+        return Ability((*self._failure(), *of_health, *self._warnings.present()), self._latest.unchecked)
 
     @property
     def _is_due(self) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from caserver.common.problems import Detailed, Problem
 from caserver.common.text.times import format_time
 from caserver.pki.certificates import describe
 from caserver.server.authority.clock_guard import LIMIT
@@ -14,7 +17,20 @@ from caserver.server.state.views.lineage import lineage
 _CA = "caserver connect ca"
 
 
-def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> list[tuple[str, str]]:
+class _Repair(NamedTuple):
+    advice: str
+    command: str = ""  # if one command is the whole repair
+
+    def of(self, code: str, fault: str) -> Problem:
+        reason = f"{fault}; if the clocks of the servers are right, {self.advice}"
+        return Detailed.of(code, reason, command=self.command)
+
+
+def _run(words: str) -> _Repair:
+    return _Repair(f"run: {_CA} {words}", f"{_CA} {words}")
+
+
+def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> list[Problem]:
     """Return code and reason if the certificates of the CA allow no valid leaf, or none for former roots."""
     active = state.active_root
     if active is None:
@@ -33,35 +49,37 @@ def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> li
     if begins <= now + LIMIT:
         return _early_rotation(state, active, now)
     fault = f"{root if active.not_before > now else intermediate} is not valid before {format_time(begins)}"
-    return [("CANotYetValid", f"{fault}; if the clocks of the servers are right, {_repair(state, active, now)}")]
+    return [_repair(state, active, now).of("CANotYetValid", fault)]
 
 
-def _early_rotation(state: CAState, active: CARoot, now: int) -> list[tuple[str, str]]:
+def _early_rotation(state: CAState, active: CARoot, now: int) -> list[Problem]:
     """Report the activation of an existing root by a clock that was ahead. Only its link and its times show that."""
     if state.former_root is None or active.activated_at - BACKDATED <= now + LIMIT:
         return []
     former = way_back(state, now)
     if former is not None and former.custody.has_top_key:
-        repair = f"run: {_CA} undo; then repeat the change"
+        repair = _Repair(f"run: {_CA} undo; then repeat the change")
     elif active.custody.is_replaceable:
-        repair = f"run: {_CA} rotate"
+        repair = _run("rotate")
     else:
-        repair = f"change to the former or another root, and back; for each, run: {_CA} set-config -config-file=FILE"
+        repair = _Repair(
+            f"change to the former or another root, and back; for each, run: {_CA} set-config -config-file=FILE"
+        )
     fault = (
         f"the root {active.id} was activated at {format_time(active.activated_at)}; until then former roots stay listed, "
         "and programs that know only those reject new leaves"
     )
-    return [("RotatedInFuture", f"{fault}; if the clocks of the servers are right, {repair}")]
+    return [repair.of("RotatedInFuture", fault)]
 
 
-def _repair(state: CAState, active: CARoot, now: int) -> str:
+def _repair(state: CAState, active: CARoot, now: int) -> _Repair:
     if lineage(active).usable_from <= now:
-        return f"run: {_CA} renew-intermediate"
+        return _run("renew-intermediate")
     if active.not_before <= now and active.custody.has_top_key:
-        return f"have the output of `{_CA} csr` signed, then run: {_CA} install-chain FILE"
+        return _Repair(f"have the output of `{_CA} csr` signed, then run: {_CA} install-chain FILE")
     if (former := way_back(state, now)) is not None and former.custody.has_top_key:
-        return f"run: {_CA} undo"
+        return _run("undo")
     if active.custody.has_top_key:
-        return f"run: {_CA} rotate -force-without-cross-signing"
+        return _run("rotate -force-without-cross-signing")
     content = "a valid root of the provider, and ForceWithoutCrossSigning = true"
-    return f"write a configuration with {content}; then run: {_CA} set-config -config-file=FILE"
+    return _Repair(f"write a configuration with {content}; then run: {_CA} set-config -config-file=FILE")

@@ -135,7 +135,7 @@ async def test_a_follower_that_cannot_open_the_key_says_so(node: Node) -> None:
 async def test_nothing_is_unchecked_before_there_is_a_root() -> None:
     assert await build_node(FakeLog()).authority.try_signing() == ABLE
     async with leading_node() as node:
-        assert node.authority.ability == Ability((), "not tried yet")
+        assert node.authority.ability == Ability((), "not tried yet", is_due=True)
 
 
 async def test_a_failed_trial_of_a_caller_is_repeated_without_it(node: Node) -> None:

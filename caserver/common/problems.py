@@ -1,0 +1,44 @@
+"""The values beside the sentences about health: those of a problem, and the kinds of things that expire."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import NamedTuple, Self
+
+Problem = tuple[str, str]  # code and reason
+
+
+class Details(NamedTuple):
+    """Values that the reason of a problem names. Whoever may read the reason may read them, too."""
+
+    subject: str = ""  # the ID of a root or a cleanup, or the server whose trial has failed
+    command: str = ""  # only if it is the whole repair
+
+
+class Detailed(tuple[str, str]):  # noqa: SLOT001 - a tuple cannot have named slots
+    """A problem with details. It is still the pair that released servers exchange."""
+
+    details: Details
+
+    @classmethod
+    def of(cls, code: str, reason: str, *, subject: str = "", command: str = "") -> Self:
+        """Build the problem."""
+        problem = cls((code, reason))
+        problem.details = Details(subject, command)
+        return problem
+
+
+def details_of(problem: Problem) -> Details:
+    """Return the details of a problem that this server has found."""
+    return problem.details if isinstance(problem, Detailed) else Details()
+
+
+class ExpiryKind(StrEnum):
+    """What expires."""
+
+    ROOT = "Root"
+    FORMER_ROOT = "FormerRoot"
+    CROSS_SIGNED = "CrossSigned"
+    INTERMEDIATE = "Intermediate"
+    HTTPS = "HTTPSCertificate"
+    TOKEN = "ProviderToken"  # noqa: S105 - a kind, not a secret
