@@ -33,6 +33,18 @@ def details_of(problem: Problem) -> Details:
     return problem.details if isinstance(problem, Detailed) else Details()
 
 
+class Advice(NamedTuple):
+    """A warning in the two parts that a finding shows."""
+
+    problem: str
+    remedy: str
+
+    @property
+    def text(self) -> str:
+        """The warning as one sentence."""
+        return f"{self.problem}; {self.remedy}"
+
+
 class ExpiryKind(StrEnum):
     """What expires."""
 

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from caserver.common.former_sentences.health import advice_in
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
@@ -60,7 +61,10 @@ def check_signatures(found: AlgorithmsInForce | None) -> list[Check]:
 
 def check_bundle_form(found: AlgorithmsInForce) -> list[Check]:
     """Warn if the key type of a root keeps it from partners."""
-    problem, _, remedy = found.get("BundleProblem", "").partition("; ")
+    if problem := found.get("BundleCause"):
+        remedy = found["BundleRemedy"]
+    else:
+        problem, remedy = advice_in(found.get("BundleProblem", ""))
     return [finding("BundleIncomplete", "partners", problem, remedy)] if problem else []
 
 

@@ -145,12 +145,6 @@ def check_names(services: Iterable[str]) -> list[Check]:
     return [finding("NamesNotPortable", check.name, check.result) for check in check_service_names(services)]
 
 
-def check_issuer(warnings: Iterable[str]) -> list[Check]:
-    """Return the ``Warnings`` of ``/v1/connect/ca/jwt-issuer`` as findings."""
-    parts = (warning.partition("; ") for warning in warnings)
-    return [finding("JWTIssuerLost", "JWT issuer", problem, remedy) for problem, _, remedy in parts]
-
-
 def check_logins(risks: Iterable[LoginRisk]) -> list[Check]:
     """Warn of each binding rule and auth method that is unsafe with its issuer."""
     unnamed = "a binding rule or an auth method is unsafe; `caserver doctor` with acl:read names it"

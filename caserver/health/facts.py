@@ -14,10 +14,12 @@ if TYPE_CHECKING:
     from caserver.common.answers.ca import Cleanup, Forecast, Roots
     from caserver.common.answers.holders import Holders
     from caserver.common.answers.hosts import HostsStatus
+    from caserver.common.answers.jwts import Issuer
     from caserver.common.answers.revocation import RevocationStatus
     from caserver.common.answers.servers import Degradation, Health, Keyring, ServerHealth
     from caserver.common.answers.upgrade import UpgradeStatus
 
+REPORTS_LEVEL = 4  # the cluster takes no reports while the release of one of its servers does not know this level
 HOSTS = "the hosts"
 REPORTS = "the reports of workload agents"
 
@@ -106,7 +108,7 @@ class Facts:
     cleanups: Sequence[Cleanup] = ()
     chains: Check | None = None  # the result of an older server, which saves loading the certificate library
     services: Sequence[str] = ()  # with live leaves
-    issuer_warnings: Sequence[str] = ()
+    issuer: Issuer | None = None
     login_risks: Sequence[LoginRisk] = ()
     tokens: Sequence[ManagementToken] = ()  # only after a restore
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first

@@ -10,13 +10,13 @@ from caserver.common.holder_times import PAUSE, SETTLE
 from caserver.health import algorithms, cluster, holders
 from caserver.health.chains import check_chains
 from caserver.health.codes import finding
-from caserver.health.facts import REPORTS, TOO_OLD, Facts, Gap
+from caserver.health.facts import REPORTS, REPORTS_LEVEL, TOO_OLD, Facts, Gap
+from caserver.health.issuer import check_issuer
 from caserver.health.trials import REVOKING, check_reported, check_signing
 from caserver.pki.checks import Check, Severity
 
 Word = Literal["healthy", "warning", "unknown", "problem"]
 
-_REPORTS_LEVEL = 4  # the cluster takes no reports while one of its servers cannot reach this level
 _CONSEQUENCES = {REVOKING, "CleanupOwed"}  # they wait for the repair of other problems
 _OUTAGES = {"VaultUnavailable", "ProviderUnavailable"}
 _WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
@@ -86,7 +86,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *(cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL) if facts.hosts else ()),
         *cluster.check_inherited_tokens(facts.tokens),
         *cluster.check_logins(facts.login_risks),
-        *cluster.check_issuer(facts.issuer_warnings),
+        *check_issuer(facts.issuer),
         *cluster.check_cleanups(facts.cleanups, facts.problems_of_ca),
         *_check_holders(facts),
         *([algorithms.check_key_exchange(facts.algorithms)] if with_key_exchange else ()),
@@ -124,7 +124,7 @@ def _unread(facts: Facts) -> dict[str, Gap]:
         unread["some HTTPS certificates"] = Gap(f"no answer from {silent}")
     unread |= facts.unread
     levels = [server["MaxLevel"] or 0 for server in facts.upgrade["Servers"]] if facts.upgrade else []
-    if facts.holders and any(0 < level < _REPORTS_LEVEL for level in levels):
+    if facts.holders and any(0 < level < REPORTS_LEVEL for level in levels):
         unread[REPORTS] = TOO_OLD
     return unread
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from caserver.cli.ca.older_facts import issuer_warnings
+from caserver.cli.ca.notices import optional
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
-from caserver.health import cluster
+from caserver.health import issuer
 from caserver.pki.checks import Check
 
 
 def check_issuer(api: API) -> list[Check]:
     """Return the warnings as checks, for programs written against release 0.4.0."""
-    return cluster.check_issuer(issuer_warnings(api))
+    return issuer.check_issuer(optional(api, routes.GET_CA_JWT_ISSUER, stale=""))

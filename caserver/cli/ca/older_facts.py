@@ -41,7 +41,7 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
     _add_hosts(api, facts)
     if restored_index:
         facts.tokens = _management_tokens(api, restored_index)
-    facts.issuer_warnings = issuer_warnings(api)
+    facts.issuer = optional(api, routes.GET_CA_JWT_ISSUER, stale="")
     if facts.is_led and (pending := optional(api, routes.GET_CA_CLEANUP)):
         facts.cleanups = pending.get("Cleanups") or ()
     if facts.bundle["Roots"]:
@@ -53,12 +53,6 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
         )
     if with_key_exchange or has_unusual_root(facts.bundle["Roots"]):
         facts.algorithms = optional(api, routes.GET_CA_ALGORITHMS, stale="")
-
-
-def issuer_warnings(api: API) -> list[str]:
-    """Return the warnings about the issuer of JWT-SVIDs; none if the server cannot show it."""
-    issuer = optional(api, routes.GET_CA_JWT_ISSUER, stale="")
-    return issuer.get("Warnings", []) if issuer else []
 
 
 def _add_hosts(api: API, facts: Facts) -> None:

@@ -13,6 +13,8 @@ class AlgorithmsInForce(TypedDict):
     Leaves: str
     Services: dict[str, str]
     BundleProblem: str
+    BundleCause: str
+    BundleRemedy: str
     Servers: list[ServerLibrary]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from caserver.common.problems import Details, ExpiryKind
+from caserver.common.problems import Advice, Details, ExpiryKind
 
 if TYPE_CHECKING:
     from caserver.common.answers.chains import ChainCheck
@@ -38,6 +38,12 @@ def read_details(problem: Degradation) -> Details:
     if "Subject" in problem or "Command" in problem:
         return Details(problem.get("Subject", ""), problem.get("Command", ""))
     return details_in(problem["Code"], problem["Reason"])
+
+
+def advice_in(warning: str) -> Advice:
+    """Return the parts of a warning about the SPIFFE bundle, or about the issuer of JWT-SVIDs."""
+    problem, _, remedy = warning.partition("; ")
+    return Advice(problem, remedy)
 
 
 def expiry_kind(subject: str) -> str:

@@ -11,6 +11,7 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from caserver.health.facts import REPORTS_LEVEL
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import same_authority
 from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, tag_of_id
@@ -24,7 +25,6 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
 from caserver.server.state.views.links import offered
 
-REPORTS_LEVEL = 4  # that the release of every server must know; the cluster may stay below it
 GRACE = 40.0  # seconds in which a healthy holder reports a change; one whose server hangs follows after 36
 CURRENT_FOR = 3 * REPEAT_AFTER  # seconds; a holder that has not repeated its obstacle by then is silent
 

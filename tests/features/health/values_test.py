@@ -6,7 +6,9 @@ import pytest
 
 from caserver.common.former_sentences.health import chains_code, details_in, expiry_kind
 from caserver.common.problems import Details
+from caserver.health.algorithms import check_bundle_form
 from caserver.health.cluster import check_cleanups, check_problem, subjects_of
+from caserver.health.issuer import check_issuer
 from tests.features.health.site import FORMER, site_of
 from tests.testkit.api.acl_world import get
 from tests.testkit.api.revoking import read
@@ -62,3 +64,14 @@ def test_the_values_of_a_problem_count_and_not_its_words():
 )
 def test_the_command_of_an_older_server_counts_only_if_it_is_the_whole_repair(code, reason, details):
     assert details_in(code, reason) == details
+
+
+def test_a_warning_becomes_a_finding_without_being_cut():
+    url = "https://old:8501/a; b"
+    issuer = {"URL": url, "Warnings": ["x; y"], "WarningCodes": [{"Code": "IssuerURLLost", "Values": {"url": url}}]}
+
+    (lost,) = check_issuer(issuer)
+    (bundle,) = check_bundle_form({"BundleProblem": "x; y", "BundleCause": "a; b", "BundleRemedy": "c"})
+
+    assert f"{url} names no server" in lost.result
+    assert (bundle.result, bundle.remedy) == ("a; b", "c")

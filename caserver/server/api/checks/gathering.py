@@ -185,7 +185,7 @@ class Gathering:
         self.shown.upgrade = upgrade.status_of(node, node.log.state.level)
         facts.upgrade = _plain(self.shown.upgrade)
         facts.keyring = await self._answer_of(operator.get_keyring)
-        facts.issuer_warnings = (await self._answer_of(jwts.get_issuer))["Warnings"]
+        facts.issuer = await self._answer_of(jwts.get_issuer)
         if self._tries or has_unusual_root(facts.bundle["Roots"]):
             facts.algorithms = await self._answer_of(algorithms.get_algorithms)
         _, services = await node.inventory.read()

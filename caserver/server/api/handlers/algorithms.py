@@ -14,7 +14,7 @@ from caserver.server.api.freshness import fresh_state
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.views.algorithms import Algorithms
-from caserver.server.state.views.partner_views import bundle_problem
+from caserver.server.state.views.partner_views import bundle_fault
 
 _KeyType = Annotated[str, Meta(description="A parameter set of ML-DSA; empty for EC or RSA.")]
 
@@ -42,6 +42,8 @@ class AlgorithmsInForce(Document, frozen=True):
     leaves: _KeyType
     services: Annotated[dict[str, _KeyType], Meta(description="Services whose leaves have another key type.")]
     bundle_problem: Annotated[str, Meta(description="Why partners cannot get every root; empty if they can.")]
+    bundle_cause: Annotated[str, Meta(description="BundleProblem without its remedy.")]
+    bundle_remedy: str
     servers: tuple[ServerLibrary, ...]
 
 
@@ -50,12 +52,15 @@ async def get_algorithms(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     state = await fresh_state(node, call)
     found, libraries = Algorithms.of(state), await node.libraries()
+    problem, advice = bundle_fault(state, partners_of(state))
     document = AlgorithmsInForce(
         root=found.root,
         classical_roots=sum(each.key_type != MLDSA for each in state.roots),
         leaves=found.leaf(),
         services={each: found.leaf(each) for each in sorted(found.own) if found.leaf(each) != found.leaf()},
-        bundle_problem=bundle_problem(state, partners_of(state)),
+        bundle_problem=problem,
+        bundle_cause=advice.problem,
+        bundle_remedy=advice.remedy,
         servers=tuple(ServerLibrary.of(*each) for each in libraries.items()),
     )
     return json_reply(node, call, document)

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import NO_NOTE, Note
 from caserver.errors import InvalidRequest
+from caserver.health.issuer import lost_url
 from caserver.pki.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
 from caserver.pki.spiffe import ServiceID
 from caserver.server.config.addresses import is_ip
@@ -83,10 +84,4 @@ def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has
         is_lost = is_ip(host) or (has_all_names and parts.port in ports)
     if not is_lost:
         return NO_NOTE
-    return Note(
-        NoteCode.ISSUER_URL_LOST,
-        f"the issuer URL {url} names no server of this cluster, so verifiers may get no keys; unless a proxy answers "
-        "there, run `caserver connect ca jwt-issuer enable -url=URL`, or let that name lead to the servers and add it "
-        "to tls.names",
-        url=url,
-    )
+    return Note(NoteCode.ISSUER_URL_LOST, lost_url(url).text, url=url)

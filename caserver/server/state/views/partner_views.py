@@ -10,10 +10,11 @@ from functools import lru_cache
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import NO_NOTE, Note
+from caserver.common.problems import Advice
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few
 from caserver.pki import ca_list
-from caserver.pki.omitted_roots import omission
+from caserver.pki.omitted_roots import omission_advice
 from caserver.pki.post_quantum.parameters import MLDSA
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import named_roots
@@ -37,12 +38,15 @@ fingerprint = lru_cache(maxsize=1024)(ca_list.fingerprint)
 
 def bundle_refusal(state: CAState) -> str:
     """Return why other trust domains get no bundle; empty if they do. Without one root, they would reject good leaves."""
-    if not (names := [each.id[:ROOT_ID_SHOWN] for each in state.roots if each.key_type == MLDSA]):
-        return ""
-    return (
-        f"{NO_BUNDLE_FORM}, and this cluster trusts {first_few(names)}; to federate, "
-        "rotate to an EC or RSA root, and withdraw each ML-DSA root"
-    )
+    refusal = _refusal(state)
+    return refusal.text if refusal else ""
+
+
+def _refusal(state: CAState) -> Advice | None:
+    if not (names := [root.id[:ROOT_ID_SHOWN] for root in state.roots if root.key_type == MLDSA]):
+        return None
+    remedy = "to federate, rotate to an EC or RSA root, and withdraw each ML-DSA root"
+    return Advice(f"{NO_BUNDLE_FORM}, and this cluster trusts {first_few(names)}", remedy)
 
 
 def omitted_roots(state: CAState) -> list[str]:
@@ -52,23 +56,22 @@ def omitted_roots(state: CAState) -> list[str]:
 
 def bundle_problem(state: CAState, partners: Iterable[Partner]) -> Note:
     """Return why some of these partners cannot get all roots of this cluster; empty if they can."""
-    refusal = bundle_refusal(state)
+    return bundle_fault(state, partners)[0]
+
+
+def bundle_fault(state: CAState, partners: Iterable[Partner]) -> tuple[Note, Advice]:
+    """Return ``bundle_problem``, and its two parts."""
+    refusal = _refusal(state)
     # Another caserver gets whole certificates, so it also gets a P-224 root.
-    names = [each.trust_domain for each in partners if refusal or each.remote is None]
+    names = [partner.trust_domain for partner in partners if refusal or partner.remote is None]
     if names and refusal:
-        return Note(
-            NoteCode.PARTNERS_GET_NO_BUNDLE,
-            f"{first_few(names)} cannot learn of new or withdrawn roots: {refusal}",
-            partners=names,
-        )
+        advice = Advice(f"{first_few(names)} cannot learn of new or withdrawn roots: {refusal.problem}", refusal.remedy)
+        return Note(NoteCode.PARTNERS_GET_NO_BUNDLE, advice.text, partners=names), advice
     if names and (omitted := omitted_roots(state)):
-        return Note(
-            NoteCode.BUNDLE_OMITS_ROOTS,
-            f"{first_few(names)} may reject our leaves: {omission(omitted)}",
-            partners=names,
-            roots=omitted,
-        )
-    return NO_NOTE
+        cause, remedy = omission_advice(omitted)
+        advice = Advice(f"{first_few(names)} may reject our leaves: {cause}", remedy)
+        return Note(NoteCode.BUNDLE_OMITS_ROOTS, advice.text, partners=names, roots=omitted), advice
+    return NO_NOTE, Advice("", "")
 
 
 def confirmed_by(partner: Partner) -> Confirmed | None:
