@@ -64,6 +64,7 @@ async def test_a_root_must_be_rotated_ten_days_before_it_expires(leader: str, qu
                 "Automatic": False,
                 "Problem": "",
                 "Urgent": False,
+                "Kind": "Root",
             }
         ],
         "UncheckedServers": [name for name in PEERS if name not in {"n1", leader}],
