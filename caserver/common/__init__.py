@@ -6,6 +6,7 @@ Nothing here decides trust.
   ``net/``: listeners and proxies. ``telemetry/``: logs and metrics.
 * ``notes``: a step or warning with its code and values. ``note_codes``: the list of these codes.
   ``former_sentences/``: derives codes for older servers. ``answers/``: the generated types of the API's documents.
+* ``problems``: the values of a problem, and the kinds of things that expire.
 * ``join_string``: the format of join strings and machine strings. ``key_types``: the types and curves of keys.
 * ``holder_times``: how long programs get to load new files. ``host_times``: when a host counts as silent.
   ``pod_times``: the lifetimes and renewal of a pod's leaf.

@@ -6,7 +6,7 @@
 * ``cluster``: the rules for servers, releases and cleanups.
   ``trials``: for each server's own problems, and whether it can sign.
 * ``chains``: whether services accept new leaves. ``holders``: who is behind or failing.
-  ``algorithms``: what is post-quantum.
+  ``algorithms``: what is post-quantum. ``issuer``: whether the issuer URL leads to a server.
 
 This wing may import ``pki``, ``common`` and ``errors``.
 """

@@ -4,4 +4,5 @@ The patterns describe what releases have sent, so a new wording never changes th
 
 * ``errors``: the bodies of error answers.
 * ``notes``: steps and warnings.
+* ``health``: problems, expiries and the check of the chains.
 """
