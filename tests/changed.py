@@ -34,7 +34,8 @@ TESTS = {
     ),
     "caserver/server/state/* caserver/*/replication/* caserver/*/ca_settings/*": _CLUSTERS,
     "caserver/server/state/stored/* caserver/server/state/machine/* caserver/server/operations/*": _RELEASES,
-    "caserver/server/state/views/* caserver/server/holders/* caserver/server/node/re* caserver/cli/ca/revoke*": _REVOCATION,
+    "caserver/server/state/views/* caserver/server/holders/* caserver/server/node/re* caserver/cli/*/revoke*": _REVOCATION,
+    "caserver/server/replication/levels.py": f"{_RELEASES} {_REVOCATION}",
     "caserver/server/authority/*": f"{_CLUSTERS} fault/authority* cluster/clock* cluster/denial* cluster/pruning*",
     "caserver/server/authority/rotation/*": (
         f"{_MESH} cluster/trust* fault/rotation* fault/company_root* fault/soak* e2e/story* e2e/outdated_roots*"
@@ -49,8 +50,8 @@ TESTS = {
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
     "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
     "caserver/server/authority/grants/*": "features/grants",
-    "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py": f"{_SECRET} {_RELEASES}",
-    "caserver/*seal* caserver/cli/*/secret_* caserver/cli/*/folder_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",
+    "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py caserver/*/key_change.py": f"{_SECRET} {_RELEASES}",
+    "caserver/*seal* caserver/cli/*secret* caserver/cli/*/folder_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",
     "caserver/server/providers/vault/* deploy/vault/*": _VAULT,
     "caserver/server/providers/pkcs11/* caserver/server/authority/key_reach.py": _HSM,
     "caserver/*device* caserver/*/inheritance.py caserver/*/needed_keys.py caserver/*hsm* scripts/opencryptoki": _HSM,
@@ -61,7 +62,9 @@ TESTS = {
     "caserver/health/* caserver/server/api/checks/* caserver/*/conditions.py caserver/*/signing_trials.py": (
         "cluster/doctor* fault/health*"
     ),
-    "caserver/cli/* caserver/health/* caserver/errors.py caserver/*/former_sentences/*": "features/codes",
+    "caserver/cli/* caserver/client/* caserver/health/* caserver/*error* caserver/*note*": "features/codes features/notes",
+    "caserver/common/former_sentences/*": f"features/codes features/notes releases/outputs* {_RELEASES}",
+    "caserver/server/* caserver/health/* caserver/common/answers/*": "contract/project/answer_types*",
     "caserver/server/audit/*": "cluster/audit*",
     "caserver/server/imports/*": "*/from_consul* cluster/release_samples*",
     "caserver/server/api/http/front.py": "fault/vanished*",
@@ -78,6 +81,7 @@ TESTS = {
     "caserver/*/algorithms.py caserver/*/leaf_contents.py": "cluster/former_holders*",
     "caserver/*/chain_proof.py": "contract/pki/company_chains*",
     "caserver/pki/*": f"{_MESH} fault/company_root* e2e/fortnight*",
+    "caserver/cli/*": "unit/cli contract/cli",
     "caserver/cli/* caserver/commands.py": "cluster/manual* cluster/guides* cluster/tutorial* cluster/doctor* e2e/story*",
     "caserver/cli/* caserver/server/authority/initialization.py": "cluster/first_root*",
     "caserver/cli/* caserver/commands.py caserver/server/api/documents/* caserver/*revo*": "releases/outputs*",
@@ -85,7 +89,7 @@ TESTS = {
     "caserver/cli/wording/causes.py": "cluster/older_server*",
     "caserver/cli/* caserver/common/* caserver/*/factory.py caserver/*/registry.py": "e2e/start_up*",
     "caserver/commands.py caserver/cli/* caserver/client/* caserver/common/* caserver/pki/tls.py": "e2e/other_systems*",
-    "caserver/cli/*init* caserver/cli/*install* caserver/cli/setup/machine.py deploy/*.service": "e2e/production* e2e/packages*",
+    "caserver/cli/*init* caserver/cli/*install* caserver/cli/setup/* deploy/*.service": "e2e/production* e2e/packages*",
     "caserver/common/*": "cluster/edge* cluster/saved_files* fault/descriptors*",
     "caserver/__*__.py caserver/*/__init__.py caserver/errors.py caserver/former.py": _RELEASES,
     "caserver/docs/*": "cluster/manual* cluster/guides* cluster/tutorial* cluster/runbooks* e2e/production*",
@@ -94,6 +98,7 @@ TESTS = {
     "deploy/examples/*": "e2e/production* e2e/examples* e2e/partner_examples*",
     "deploy/* configs/* scripts/*": "contract/project",
     "tests/conftest.py": "*",
+    "scripts/*mutants*": "unit/scripts/mutants*",
     "scripts/bench*": "e2e/bench* unit/scripts",
     "scripts/package* pyproject.toml *.lock": "e2e/packages* contract/project",
 }
@@ -108,18 +113,22 @@ TRIALS = {
 }
 
 
+def _git(root: Path, *words: str) -> str:
+    return subprocess.run(["git", "-C", root, *words], capture_output=True, text=True, check=False).stdout
+
+
+def base_commit(root: Path) -> str:
+    """Return the last commit that HEAD shares with the upstream branch, or with ``main``."""
+    for branch in ("@{upstream}", "main", "HEAD"):
+        if base := _git(root, "merge-base", "HEAD", branch).strip():
+            return base
+    raise SystemExit("finding your changes needs a clone with a commit; run scripts/test all instead")
+
+
 def changed_files(root: Path = ROOT) -> set[str]:
-    """Return the files that differ from the upstream branch, or from ``main``: committed, edited or new."""
-
-    def git(*words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(["git", "-C", root, *words], capture_output=True, text=True, check=False)
-
-    bases = (git("merge-base", "HEAD", each).stdout.strip() for each in ("@{upstream}", "main", "HEAD"))
-    base = next(filter(None, bases), None)
-    if base is None:
-        raise SystemExit("scripts/test changed needs a clone with a commit; run scripts/test all instead")
-    edited = git("diff", "-z", "--name-only", "--no-renames", base).stdout
-    new = git("ls-files", "-z", "--others", "--exclude-standard").stdout
+    """Return the files that differ from the base commit: committed, edited or new."""
+    edited = _git(root, "diff", "-z", "--name-only", "--no-renames", base_commit(root))
+    new = _git(root, "ls-files", "-z", "--others", "--exclude-standard")
     return set(filter(None, (edited + new).split("\0")))
 
 
