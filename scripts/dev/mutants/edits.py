@@ -7,6 +7,8 @@ from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from scripts.dev.mutants.plugin import OWN_MARKS
+
 Code = ast.expr | ast.stmt
 
 _BOUNDARIES: Mapping[type[ast.cmpop], type[ast.cmpop]] = {
@@ -84,8 +86,10 @@ def _probe(mark: Path) -> ast.expr:
     def text(value: str) -> str:
         return f"bytes({list(value.encode())}).decode()"
 
+    os = f"__import__({text('os')})"
+    path = f"{os}.getenv({text(OWN_MARKS)}, {text(str(mark.parent))}) + {text('/' + mark.name)}"
     now = f"__import__({text('time')}).time_ns()"
-    return ast.parse(f"__import__({text('os')}).utime({text(str(mark))}, ns=(0, {now}))", mode="eval").body
+    return ast.parse(f"{os}.utime({path}, ns=(0, {now}))", mode="eval").body
 
 
 def _place(node: ast.AST) -> object:

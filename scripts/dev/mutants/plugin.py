@@ -1,48 +1,71 @@
 """A plugin of pytest that records the result of each test, and the probes that were passed while it ran.
 
-Tests run in parallel, so a test may get the probes of another one. That costs time, but hides no mutant.
+Each worker has its own marks. A process that does not inherit the environment touches the shared marks, which count for all
+tests that run at that time. That costs time, but hides no mutant.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 FOLDER = "MUTANTS_FOLDER"  # the variable that names the folder with the following entries
 MARKS = "marks"  # a file for each probe
-RESULTS = "results"  # a line of JSON for each phase of a test
-PASSING = "passing"  # if it exists, only the tests in this list run
+RESULTS = "results"  # a line of JSON for each result
+CHOSEN = "chosen"  # if it exists, only these tests run: in this order, and each with its limit in seconds
+OWN_MARKS = "MUTANTS_MARKS"  # the variable that names a worker's copy of the marks
 
 
+class Result(NamedTuple):
+    """The import of a test file, or one phase of a test."""
+
+    test: str
+    has_failed: bool
+    seconds: float
+    marks: list[str]
+
+
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave out the tests that have not passed without a bug."""
-    listed = Path(os.environ[FOLDER], PASSING)
-    if listed.exists():
-        passing = set(json.loads(listed.read_text()))
-        items[:] = [item for item in items if item.nodeid in passing]
+    """Keep the chosen tests."""
+    chosen = Path(os.environ[FOLDER], CHOSEN)
+    if chosen.exists():
+        limits = json.loads(chosen.read_text())
+        collected = {item.nodeid: item for item in items}
+        items[:] = [collected[test] for test in limits if test in collected]
+        for item in items:
+            item.add_marker(pytest.mark.timeout(limits[item.nodeid]), append=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Record only in the first process, which gets the reports of all workers."""
-    if not hasattr(config, "workerinput"):
+    """Record in each process that runs tests."""
+    if not config.getoption("numprocesses"):
         config.pluginmanager.register(_Recorder(Path(os.environ[FOLDER])))
 
 
 class _Recorder:
     def __init__(self, folder: Path) -> None:
-        self._marks = list((folder / MARKS).iterdir())
+        own = folder / f"{MARKS}-{os.getpid()}"
+        shutil.copytree(folder / MARKS, own, dirs_exist_ok=True)
+        os.environ[OWN_MARKS] = str(own)
+        self._times = {mark: mark.stat().st_mtime_ns for marks in (folder / MARKS, own) for mark in marks.iterdir()}
         self._results = folder / RESULTS
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._record(report, [mark.name for mark in self._marks if mark.stat().st_mtime >= report.start])
+        self._record(report, report.duration)
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
-        if report.failed:
-            self._record(report, [])
+        if report.nodeid.endswith(".py"):
+            self._record(report, 0.0)
 
-    def _record(self, report: pytest.TestReport | pytest.CollectReport, marks: list[str]) -> None:
+    def _record(self, report: pytest.TestReport | pytest.CollectReport, seconds: float) -> None:
+        before = self._times
+        self._times = {mark: mark.stat().st_mtime_ns for mark in before}
+        touched = [mark.name for mark in before if self._times[mark] != before[mark]]
         with self._results.open("a") as results:
-            results.write(json.dumps([report.nodeid, report.failed, marks]) + "\n")
+            results.write(json.dumps(Result(report.nodeid, report.failed, seconds, touched)) + "\n")
