@@ -76,14 +76,21 @@ def test_every_generated_table_is_on_one_page() -> None:
     assert sorted(placed) == sorted(manual.tables())
 
 
+def code_and_reason(node):
+    """Return the parts of a problem, which is a tuple or a call such as ``Detailed.of``."""
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "of":
+        return node.args
+    return node.elts if isinstance(node, ast.Tuple) else []
+
+
 def test_every_code_that_a_server_reports_is_declared() -> None:
     written = {
-        node.elts[0].value
+        pair[0].value
         for room in ROOMS_WITH_CODES
         for path in (PACKAGE / room).rglob("*.py")
         for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Tuple) and len(node.elts) == 2 and isinstance(node.elts[0], ast.Constant)
-        if isinstance(node.elts[0].value, str) and CODE.fullmatch(node.elts[0].value)
+        if len(pair := code_and_reason(node)) == 2 and isinstance(pair[0], ast.Constant)
+        if isinstance(pair[0].value, str) and CODE.fullmatch(pair[0].value)
     }
 
     written -= set(FORMATS["vault"].keys)  # settings look like codes
