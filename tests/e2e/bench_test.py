@@ -17,7 +17,7 @@ from tests.testkit.programs import softhsm
 from tests.testkit.programs.consul import find_program
 from tests.testkit.programs.kubernetes import missing_programs
 from tests.testkit.programs.new_openssl import needs_new_openssl
-from tests.testkit.trials.command_site import COMMANDS
+from tests.testkit.trials.command_site import DAILY, OTHERS
 
 
 def bench(*arguments: str) -> str:
@@ -56,11 +56,11 @@ def test_leaves_below_an_mldsa_root_are_measured() -> None:
 
 
 @pytest.mark.skipif(find_program() is None, reason="no Consul 1.8 client; scripts/consul downloads one")
-def test_commands_are_measured_beside_consul_and_their_libraries() -> None:
+def test_commands_are_measured_beside_consul() -> None:
     rows = [row.split(maxsplit=5) for row in bench("commands", "--rounds=1").splitlines()]
 
     measured = {title for milliseconds, *_, title in rows if int(milliseconds) > 0}
-    assert measured >= {"Consul", "secret: its libraries alone", *COMMANDS}
+    assert measured == {"Consul", "an empty Python", *DAILY, *OTHERS}
 
 
 def test_a_rotation_reaches_every_waiting_client() -> None:
