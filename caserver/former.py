@@ -56,6 +56,7 @@ MODULES = {
     "client.holder_health": "health.holders",
     "state.holders": "server.holders.census",
     "server.state.views.holders": "server.holders.census",
+    "server.acl.machines.clouds": "server.acl.issuers.table",
     "server.state.settings": "server.ca_settings",
     "server.state.log": "server.replication.log",
     **_moved("server.state.views.", "server.replication.", "key_change levels"),
@@ -63,7 +64,8 @@ MODULES = {
     "cli.causes": "cli.wording.causes",
     "cli.style": "cli.wording.printer",
     **_moved("cli.", "cli.printers.", "colour lists output progress results streams"),
-    **_moved("cli.", "cli.calls.", "api failover spiffe_ids"),
+    **_moved("cli.", "cli.calls.", "failover spiffe_ids"),
+    "cli.api": "cli.released.former_api",
     **_moved("cli.", "cli.manual.", "completion help overview"),
     **_moved("cli.", "cli.files.", "init_texts out_files places seal_flags secret_files"),
     **_moved("cli.", "cli.programs.", "agent consul_flags signer workload"),
@@ -78,6 +80,7 @@ MODULES = {
     **_moved("cli.", "cli.ca.", "first_root"),
 }
 
+_CLI = "cli.released.former_names."
 _LEVELS = "server.state.stored.level_numbers."
 _IDENTITY = "server.holders.identity."
 _SEALED = "server.state.stored.sealed."
@@ -85,8 +88,12 @@ _SEALED = "server.state.stored.sealed."
 # Former path -> former name in that module -> present path and name.
 NAMES = {
     "acl.gate": _moved("", _SEALED, "HMAC_KEY_PURPOSE"),
-    "cli.ca.change": _moved("", "cli.calls.retries.", "patiently"),
+    "cli.api": _moved("", "cli.calls.api.", "API_FLAGS CallFailed api_flags client_settings"),
+    "cli.failover": _moved("", _CLI, "NO_LEADER"),
+    "cli.ca.change": {"COMMANDS": "cli.released.change.COMMANDS", "patiently": "cli.calls.retries.patiently"},
+    "cli.ca.connect_ca": _moved("", _CLI, "CONFIGURATION"),
     "cli.ca.holders": {
+        **_moved("", _CLI, "NEW_LEAVES Report counts listed"),
         **_moved("", "common.holder_times.", "SETTLE"),
         **_moved("", "cli.calls.retries.", "OUTAGE_MAX persistently"),
         **_moved("", "cli.ca.holder_wait.", "STALLED_AFTER Wait"),
@@ -119,6 +126,7 @@ NAMES = {
     **dict.fromkeys(("cli.audit", "cli.migrate"), _moved("", "cli.storage.commands.", "COMMANDS")),
     "cli.recover": _moved("", "cli.storage.commands.", "COMMANDS DATA_DIR WITHOUT_ACLS"),
     "cli.acl": {
+        **_moved("", _CLI, "Document go_time token_text"),
         **_moved("", "cli.access.mode.", "COMMANDS"),
         **_moved("", "cli.access.new_secrets.", "OUT undelivered"),
         **_moved("", "cli.access.texts.", "metadata"),
@@ -129,8 +137,12 @@ NAMES = {
         "BUILTIN_POLICY": "server.state.stored.acl.MANAGEMENT_ID",
         "HOST_METHOD": "server.state.stored.login.HOST_METHOD",
     },
-    "cli.operator": _moved("", "cli.cluster.keyring.", "following hosts_text older_roots_text save_https_ca"),
+    "cli.operator": {
+        **_moved("", "cli.cluster.keyring.", "hosts_text older_roots_text save_https_ca"),
+        "following": "cli.released.former_api.following",
+    },
     "cli.ca.revoke": {
+        **_moved("", _CLI, "Report"),
         "OUTAGE_MAX": "cli.calls.retries.OUTAGE_MAX",
         "STALLED_AFTER": "cli.ca.holder_wait.STALLED_AFTER",
         "Send": "cli.ca.revoke_calls.Send",

@@ -35,10 +35,6 @@ def shown(*pems, index=9, withdrawn=(), restored=0, origin="1", time=TIME):
 OLD_DER, NEW_DER = (each.der for each in shown(OLD, NEW).roots)
 
 
-def first_word(line):
-    return line.split()[0]
-
-
 def resolved(name):
     module, _, key = name.rpartition(".")
     return getattr(import_module(module), key)
@@ -56,14 +52,17 @@ def test_a_moved_module_keeps_its_former_name(name):
     assert import_module(f"caserver.{name}") is import_module(f"caserver.text.{name}")
 
 
-@pytest.mark.parametrize("line", Path(__file__).with_name("former_paths.txt").read_text().splitlines(), ids=first_word)
-def test_a_former_path_gives_the_classes_that_it_had(line):
-    """The file has each module of release 0.3.0, with its classes."""
-    path, *classes = line.split()
-    module = import_module(path)
+@pytest.mark.parametrize("file", ["former_paths.txt", "former_paths_0.4.0.txt"])
+def test_a_former_path_gives_the_classes_that_it_had(file):
+    """The first file has each module of release 0.3.0, with its classes. The second has the lines that differ in 0.4.0.
 
-    assert [name for name in classes if not isinstance(getattr(module, name, None), type)] == []
-    assert hasattr(module, "__path__") or sys.modules[module.__name__] is module, "the module was loaded twice"
+    Only ``pki.post_quantum.seeds`` is gone.
+    """
+    for path, *classes in map(str.split, Path(__file__).with_name(file).read_text().splitlines()):
+        module = import_module(path)
+
+        assert [name for name in classes if not isinstance(getattr(module, name, None), type)] == [], path
+        assert hasattr(module, "__path__") or sys.modules[module.__name__] is module, f"{path} was loaded twice"
 
 
 @pytest.mark.parametrize(
