@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holder_texts import HolderPrinter
@@ -44,7 +44,7 @@ class PlanPrinter:
 
     def _text(self, plan: Plan | None, done: str, *, dry_run: bool) -> str:
         if dry_run or not plan or not (rotation := plan.get("Rotation")):
-            return with_short_ids(in_full(plan, done, dry_run=dry_run))
+            return in_full(plan, done, dry_run=dry_run, with_ids=with_short_ids)
         reason = f"Reason: {translated(plan['Reason'])}"  # the user may not expect a new root
         return "\n".join(
             [done, *_changes(plan), _rotated(rotation), reason, *_effects(plan, rotation), *_warnings(plan)]
@@ -96,19 +96,19 @@ def _warnings(plan: Plan) -> list[str]:
     return ["", *map(warning, texts)] if texts else []
 
 
-def in_full(plan: Plan | None, done: str, *, dry_run: bool) -> str:
-    """Return all that an escaped plan says."""
+def in_full(plan: Plan | None, done: str, *, dry_run: bool, with_ids: Callable[[str], str] = str) -> str:
+    """Return all that an escaped plan says. ``with_ids`` gets the sentences, but not the values of settings."""
     head = "Nothing has changed yet. The plan:" if dry_run else done
     if not plan or not plan.get("Effect"):
         return head
     if plan["Effect"] == "nothing":
         head = _UNCHANGED if dry_run else f"{done}\n\n{_UNCHANGED}"  # scripts look for Consul's line
-    return "\n\n".join([head, *("\n".join(lines) for lines in _paragraphs(plan, dry_run=dry_run) if lines)])
+    paragraphs = [with_ids("\n".join(lines)) for lines in _paragraphs(plan, dry_run=dry_run) if lines]
+    return "\n\n".join([head, *_changes(plan), *paragraphs])
 
 
 def _paragraphs(plan: Plan, *, dry_run: bool) -> Iterator[list[str]]:
     of_former_root = plan["Effect"] == "store" and not plan["Changes"]
-    yield _changes(plan)
     yield list(map(translated, plan["Effects"]))
     if plan["Effect"] != "nothing" and not of_former_root:
         yield _root_lines(plan, dry_run=dry_run)
