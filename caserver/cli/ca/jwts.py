@@ -17,7 +17,7 @@ from caserver.cli.printers.results import show_data
 from caserver.pki import cloud_limits
 
 if TYPE_CHECKING:
-    from caserver.common.answers.jwts import JWT, Issuer, IssuerChange
+    from caserver.common.answers.jwts import JWT, Issuer, IssuerChange, JWTRequest
 
 _CHANGE = Action("change the issuer")
 _FORMAT = format_flag("text", "json")
@@ -30,11 +30,8 @@ def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise UsageError("name one service")
     if not (audiences := parsed.texts("audience")):
         raise UsageError("name the receiver of the token with -audience")
-    body = json.dumps({"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None})
-    route = routes.PUT_CA_JWT
-    signed = route.decode(
-        API(parsed, environ).call(Action("get the token"), route.method, route.path, body=body.encode())
-    )
+    request: JWTRequest = {"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None}
+    signed = API(parsed, environ).ask(Action("get the token"), routes.PUT_CA_JWT, body=request)
     show_data(parsed, signed, lambda found: found["Token"])
     warn([*_cloud_warnings(signed, audiences)])
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, Literal
 
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.partner_sources import source_lines
@@ -22,13 +21,17 @@ from caserver.cli.wording.references import translated
 from caserver.pki import omitted_roots
 
 if TYPE_CHECKING:
-    from caserver.common.answers.federation import Partner, PartnerChange, PartnerResult, Partners
+    from caserver.common.answers.federation import Partner, PartnerChange, PartnerRequest, PartnerResult, Partners
 
 _FORMAT = format_flag("text", "json")
 _NONE = "none"
-_PROFILES = ("https_web", "https_spiffe", "file")
-_TEXTS = {"trust-domain": "TrustDomain", "profile": "Profile", "url": "URL", "endpoint-id": "EndpointID"}
-_FILES = {"bundle": "Bundle", "endpoint-ca": "EndpointCA"}
+_PROFILES: Final = ("https_web", "https_spiffe", "file")
+_TEXTS: Mapping[str, Literal["TrustDomain", "URL", "EndpointID"]] = {
+    "trust-domain": "TrustDomain",
+    "url": "URL",
+    "endpoint-id": "EndpointID",
+}
+_FILES: Mapping[str, Literal["Bundle", "EndpointCA"]] = {"bundle": "Bundle", "endpoint-ca": "EndpointCA"}
 
 
 def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -45,12 +48,10 @@ def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    document: dict[str, object] = {name: parsed.text(flag) for flag, name in _TEXTS.items() if parsed.text(flag)}
-    for flag, name in _FILES.items():
-        document |= {name: text_of(parsed.text(flag), f"-{flag}", may_be_der=True)} if parsed.text(flag) else {}
+    document = _source(parsed)
     if len(parsed.arguments) > 1 or bool(parsed.arguments) == bool(document):
         raise UsageError("give the partner string of another caserver, or -trust-domain with -profile and its flags")
-    if document and not ("TrustDomain" in document and document.get("Profile") in _PROFILES):
+    if document and not ("TrustDomain" in document and document.get("Profile")):
         raise UsageError(f"give -trust-domain, and -profile with one of {', '.join(_PROFILES)}")
     if "service" not in parsed.given and not parsed.switch("replace"):
         raise UsageError("name the services that get the bundle with -service")
@@ -58,12 +59,23 @@ def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
         if not word.startswith("@") and "caserver-partner" not in word.lower():
             raise UsageError("this is no partner string; for a file, write @FILE")
         document["String"] = text_of(word[1:], "file") if word.startswith("@") else word
-    document |= {"Services": _services(parsed), "Replace": parsed.switch("replace")}
-    route = routes.PUT_CA_PARTNERS
-    answer = API(parsed, environ).call(
-        Action("add the partner"), route.method, route.path, body=json.dumps(document).encode()
-    )
-    _report(parsed, route.decode(answer))
+    document["Services"] = _services(parsed)
+    document["Replace"] = parsed.switch("replace")
+    _report(parsed, API(parsed, environ).ask(Action("add the partner"), routes.PUT_CA_PARTNERS, body=document))
+
+
+def _source(parsed: Parsed) -> PartnerRequest:
+    """Return the members for the flags that describe a partner without a string. An unknown profile is None."""
+    source: PartnerRequest = {}
+    if given := parsed.text("profile"):
+        source["Profile"] = next((profile for profile in _PROFILES if profile == given), None)
+    for flag, text_member in _TEXTS.items():
+        if text := parsed.text(flag):
+            source[text_member] = text
+    for flag, file_member in _FILES.items():
+        if file := parsed.text(flag):
+            source[file_member] = text_of(file, f"-{flag}", may_be_der=True)
+    return source
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
