@@ -28,6 +28,22 @@ SPELLED_BY_HAND = {
     "files/init_texts.py",  # admin.env sets the variables
     "files/folder_check.py",  # reads admin.env
 }
+# Templates that all spellings print alike. Any other one needs its row in PHRASES.
+ONE_WORDING = {
+    "Cannot find the leader",
+    "Cannot put the revocation on hold",
+    'Cannot write -out="{out}"',
+    "Error after deleting {done} of these hosts; repeat the command",
+    "Error dismissing the holder",
+    "Error getting peers: Failed to retrieve raft configuration",
+    "Error making the chains of the trial",
+    'Error readmitting "{name}"',
+    "Error with the CSR",
+    "The old token still works, and the new one is in {pending}. Correct this, and repeat the command",
+    "Tokens of logins are left, so repeat the command. Error deleting {name}",
+    "{action}; the root is still trusted, so repeat the command in {seconds} s",
+    "{text}",
+}
 
 
 def importers_of(module):
@@ -98,6 +114,13 @@ def test_a_failed_deletion_has_the_words_of_its_spelling(spelling, start, capsys
         assert main([*spelling.split(), "-name=a", f"-http-addr={server.address}"], {}) == 1
 
     assert capsys.readouterr().err.startswith(f'{start} auth method "a": ')
+
+
+def test_a_reworded_phrase_keeps_its_frozen_wording():
+    """Many commands share a template. If one of them rewords it, the row is still in use."""
+    templates = set(map(template_of, calls_of("Phrase", "Action", "ActionByID", "kind.action")))
+
+    assert templates - PHRASES.keys() == ONE_WORDING
 
 
 def test_every_frozen_wording_has_its_phrase_and_its_values():
