@@ -12,13 +12,14 @@ from typing import NamedTuple, Never, cast
 from caserver.cli.access.texts import AccessPrinter
 from caserver.cli.calls.api import API, AnswerT, BodyT, CallFailed, api_flags
 from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.printers.lists import Listing, show_list
 from caserver.cli.printers.output import complain, format_flag, say, server_now
 from caserver.cli.printers.results import show_data
 from caserver.cli.wording.references import command_name
-from caserver.client import Answer, ClientError, UnexpectedResponse
+from caserver.client import Answer
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ErrorCode
 
@@ -68,7 +69,7 @@ class ACL:
         try:
             return self.ask(Action('read {kind} "{name}"', kind=kind, name=name), route.of(name))
         except CallFailed as exc:
-            if _is_not_found(exc.cause):
+            if status_of(exc) == HTTPStatus.NOT_FOUND:
                 raise CommandFailed(f'{kind.capitalize()} not found with {by} "{name}"') from exc
             raise
 
@@ -77,7 +78,7 @@ class ACL:
         try:
             self.ask(Action("read {path}", path=route.path), route)
         except CallFailed as exc:
-            return _is_not_found(exc.cause) or exc.cause.code is ErrorCode.UNKNOWN_TOKEN
+            return status_of(exc) == HTTPStatus.NOT_FOUND or exc.cause.code is ErrorCode.UNKNOWN_TOKEN
         return False
 
     def delete(
@@ -109,10 +110,6 @@ class ACL:
     ) -> None:
         """Print a list; see ``lists.show_list``."""
         show_list(self.parsed, items, lambda found: long(found, self.parsed.switch("meta")) + "\n", short)
-
-
-def _is_not_found(error: ClientError) -> bool:
-    return isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.NOT_FOUND
 
 
 def full_id(action: Phrase, kind: Collection, given: str, read_ids: Callable[[], Iterable[str]]) -> str:

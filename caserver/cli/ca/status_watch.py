@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from http import HTTPStatus
 from typing import TYPE_CHECKING, NoReturn
 
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.calls.retries import is_refusal
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.garbage import collect_as_usual
@@ -17,7 +17,6 @@ from caserver.cli.printers.output import (
     server_now,
 )
 from caserver.cli.printers.streams import flush
-from caserver.client import UnexpectedResponse
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.times import format_time
 
@@ -48,7 +47,7 @@ def follow(
             answer = api.send(READ_STATUS, routes.GET_CA_STATUS, query={"stale": "", "index": index, "wait": _REDRAW})
             shown = show(routes.GET_CA_STATUS.decode(answer), server_now(answer.headers), shown)
         except CommandFailed as exc:
-            if not (index or is_lost) or _is_refusal(exc):
+            if not (index or is_lost) or is_refusal(exc):
                 raise
             if not is_lost:
                 complain(str(exc).partition("\n")[0] + "\nTrying again until the server answers.")
@@ -65,12 +64,6 @@ def follow(
 def timed(line: str, now: datetime | None) -> str:
     """Put the time of the server before a line."""
     return f"{format_time(now)} {line}" if now else line
-
-
-def _is_refusal(failure: CommandFailed) -> bool:
-    """Return whether trying again is useless."""
-    cause = failure.__cause__
-    return isinstance(cause, UnexpectedResponse) and cause.status < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def status_line(document: CAStatus) -> str:

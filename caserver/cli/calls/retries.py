@@ -22,6 +22,11 @@ def status_of(failure: CommandFailed) -> int:
     return failure.__cause__.status if isinstance(failure.__cause__, UnexpectedResponse) else 0
 
 
+def is_refusal(failure: CommandFailed) -> bool:
+    """Return whether a server has refused a request, so that trying again is useless."""
+    return 0 < status_of(failure) < HTTPStatus.INTERNAL_SERVER_ERROR
+
+
 def persistently(
     send: Callable[[], _Answer], pause: Callable[[float], None], advice: str, *, is_first: bool = False
 ) -> _Answer:
@@ -30,10 +35,9 @@ def persistently(
         try:
             return send()
         except CommandFailed as exc:
-            status = status_of(exc)
-            if is_first and attempt == 1 and not status:
+            if is_first and attempt == 1 and not status_of(exc):
                 raise CommandFailed(f"{exc.message}\nWhen a server answers, repeat the command") from exc
-            if 0 < status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            if is_refusal(exc):
                 raise
             if attempt == OUTAGE_MAX:
                 raise CommandFailed(f"{exc.message}\n{advice}") from exc

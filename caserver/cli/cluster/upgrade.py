@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Never
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.calls.endpoint import Endpoint
+from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, Parsed
 from caserver.cli.printers.output import format_flag, show, table
 from caserver.cli.wording.references import translated
-from caserver.client import UnexpectedResponse
 
 if TYPE_CHECKING:
     from caserver.common.answers.upgrade import UpgradeStatus
@@ -32,7 +32,7 @@ def _call(api: API, action: Action, route: Endpoint[UpgradeStatus, Never], query
     try:
         return api.ask(action, route, query=query)
     except CallFailed as exc:
-        if isinstance(exc.cause, UnexpectedResponse) and exc.cause.status == HTTPStatus.NOT_FOUND:
+        if status_of(exc) == HTTPStatus.NOT_FOUND:
             raise NoLevels(
                 action,
                 f"this server has no {route.path}, so its release is older than 0.2.0\n"

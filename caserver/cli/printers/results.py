@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from caserver.cli.frame.flags import Flag, Parsed
-from caserver.cli.printers.output import DocumentT, as_json, complain, escaped, say
+from caserver.cli.printers.output import DocumentT, as_json, complain, say, show
 from caserver.cli.wording.printer import printer
 
 HERE, ADMIN_SHELL = "this machine", "admin shell"
@@ -19,11 +19,8 @@ SETUP_FORMAT = Flag(
 
 
 def show_data(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
-    """Like ``output.show``, for a document with text from users: commands in that text keep their spelling."""
-    if parsed.text("format") == "json":
-        return say(as_json(document))
-    text = as_text(escaped(document))
-    return say(printer().data(text))
+    """Like ``output.show``, but the printer decides whether empty lines at the end stay."""
+    show(parsed, document, lambda found: printer().data(as_text(found)))
 
 
 def narrate(parsed: Parsed, text: str) -> None:
