@@ -5,13 +5,14 @@ from __future__ import annotations
 import gc
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+from caserver.cli.frame.garbage import loading
 from tests import halves, skips
 from tests.testkit import seeds
 
@@ -85,9 +86,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(places)))
 
 
-def pytest_collection_finish() -> None:
-    """Exclude all modules from garbage collection: they live until the end, and scanning them takes long."""
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exclude modules and tests from garbage collection: they live until the end, and scanning them takes long."""
+    with loading():
+        return (yield)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -95,6 +98,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.write_line(
             f"To repeat this run or one of its tests: scripts/test --seed={seeds.OFFSET} [TEST]"
         )
+
+
+@pytest.fixture(scope="module", autouse=True)
+def small_heap() -> None:
+    """Free the garbage of earlier files, and exclude the surviving objects from later collections.
+
+    Each event loop looks at all uncollected tasks when it closes. And a simulator ends with ``gc.unfreeze``.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)

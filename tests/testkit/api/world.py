@@ -38,6 +38,7 @@ CLUSTER_ID = "838f036d-2872-2c69-9558-34f8baacf38a"
 KEYRING = Keyring([bytes(range(32))])
 START = datetime(2026, 11, 23, 12, 0, 0, tzinfo=UTC)
 PEERS = {"n1": ("127.0.0.1", 18611), "n2": ("127.0.0.1", 18621), "n3": ("127.0.0.1", 18631)}
+_LOADED: dict[str, AgentConfig] = {}  # by their flags; loading takes a quarter of the start of a server
 
 
 @dataclass
@@ -246,7 +247,11 @@ def _settings(node: str, others: dict[str, object], *, dev: bool, enabled: bool)
             for name, (host, port) in PEERS.items()
         }
         flags |= {"data_dir": "c6/d1", "peer": peers, "cluster_secret": base64.b64encode(bytes(range(32))).decode()}
-    return AgentConfig.load([], flags=flags | others, environ={}, hostname=node)
+    flags |= others
+    key = repr(flags)
+    if key not in _LOADED:
+        _LOADED[key] = AgentConfig.load([], flags=flags, environ={}, hostname=node)
+    return _LOADED[key]
 
 
 async def _initialized(log: FakeLog, clock: ManualClock, *, enabled: bool) -> None:

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -47,6 +48,7 @@ from caserver.server.state.stored.results import Applied, Result
 from tests.testkit.keys import private_key
 
 T = TypeVar("T")
+_derived_key = lru_cache(maxsize=1024)(ec.derive_private_key)  # most tests have the same seed
 SETTLE_ROUNDS = 60  # loop turns after which tasks that wait for nothing else have come to rest
 
 
@@ -55,9 +57,8 @@ async def settle() -> None:
     loop: Any = asyncio.get_running_loop()
     for _ in range(SETTLE_ROUNDS):
         await asyncio.sleep(0)
-        # asyncio has no public way to ask whether anything is left to run. With sockets (besides the loop's own one), events
-        # may still arrive, so all rounds are needed.
-        if not loop._ready and len(loop._selector.get_map()) == 1:
+        # asyncio has no public way to ask whether a callback or a socket is ready. Looking consumes no event.
+        if not loop._ready and (len(loop._selector.get_map()) == 1 or not loop._selector.select(0)):
             return
 
 
@@ -214,7 +215,7 @@ class SeededEntropy:
         if kind == "mldsa":
             return MLDSA_KEYS[bits].from_seed_bytes(self._random.randbytes(32))
         # 190 bits are below the order of every curve and above the first 2**64 multiples.
-        return ec.derive_private_key(self._random.getrandbits(190) | 1 << 189, CURVES[bits])
+        return _derived_key(self._random.getrandbits(190) | 1 << 189, CURVES[bits])
 
 
 @dataclass
